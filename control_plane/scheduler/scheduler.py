@@ -1,4 +1,4 @@
-"""The main scheduling loop and the informer event handlers that feed it.
+"""The main scheduling loop and the event handlers that feed it and requeue unschedulable pods.
 
 The loop pops a pod, chooses a node with ``scheduling_cycle.py`` and assumes the pod there. Bindings,
 evictions and status updates (``binding.py``) run in background tasks.

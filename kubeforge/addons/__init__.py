@@ -1,1 +1,4 @@
-"""Installs the configured `addons` in order, waits for them, and prunes those no longer listed."""
+"""Installs the configured `addons` in order, waits for them, and prunes those no longer listed.
+
+Uses: config, dev, inventory, objects, software, state.
+"""

@@ -50,13 +50,6 @@ class Result(msgspec.Struct, frozen=True, kw_only=True):
     notes: tuple[str, ...] = ()
 
 
-def has_addon_records(state: states.ClusterState) -> bool:
-    """Return whether the cluster has records of applied add-ons. Raises: errors.VerifyError."""
-    return bool(
-        api_session.run(state, notes.read, doing="add-ons", patience=api_session.Patience.BRIEF, timeout=10.0)
-    )
-
-
 def plan(
     addons: Sequence[sources.Addon], state: states.ClusterState, kept: Collection[str] = ()
 ) -> list[tuple[str, server_side_apply.Change]]:

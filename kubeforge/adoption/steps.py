@@ -12,7 +12,10 @@ from collections.abc import Callable, Mapping, Sequence
 from kubeforge import errors
 from kubeforge.adoption import api_changes, inspection, objects, record, storage_version_migration
 from kubeforge.backups import datastore, restore_preparation
-from kubeforge.commands import pipeline, preparation
+from kubeforge.change.step import Action, Context
+from kubeforge.commands import up
+from kubeforge.commands.results import Machines
+from kubeforge.commands.steps import bundle
 from kubeforge.converge import playbooks as converge
 from kubeforge.inventory import members, model
 from kubeforge.pki import issuing as pki
@@ -70,9 +73,7 @@ class Adoption:
     Each of `convert_cluster`, `undo` and `finish` can be repeated after an interruption.
     """
 
-    def __init__(
-        self, context: pipeline.Context, inventory: model.Inventory, progress: record.Record
-    ) -> None:
+    def __init__(self, context: Context, inventory: model.Inventory, progress: record.Record) -> None:
         self._context, self._inventory, self._adoption_record = context, inventory, progress
         self._cluster_state, self._report_step = context.state, context.reporter.step
 
@@ -95,8 +96,7 @@ class Adoption:
                         ),
                     )
                 )
-        stages += [stage for stage in pipeline.STAGES if stage.name == "verify"]
-        pipeline.run(self._context, self._inventory, tuple(stages))
+        up.run(self._context, self._inventory, (*stages, *up.steps_named("verify")))
 
     def undo(self) -> None:
         """Restore the previous components in reverse order, and remove KubeForge."""
@@ -111,9 +111,7 @@ class Adoption:
             for phase in reversed(PHASES)
             if (pending_waves := [wave for wave in started_waves if wave.kind == phase])
         ]
-        pipeline.run(
-            self._context, self._inventory, (*stages, self._build_stage("remove", self._remove_kubeforge))
-        )
+        up.run(self._context, self._inventory, (*stages, self._build_stage("remove", self._remove_kubeforge)))
 
     def finish(self) -> None:
         """Make the adoption final. The caller then runs `up`."""
@@ -127,12 +125,8 @@ class Adoption:
         self._publish_state()
 
     @staticmethod
-    def _build_stage(name: str, operation: Callable[[], None]) -> pipeline.Stage:
-        def run_stage(context: pipeline.Context, outcome: pipeline.Outcome) -> pipeline.Outcome:
-            operation()
-            return outcome
-
-        return pipeline.Stage(name, run_stage, lambda outcome: "")
+    def _build_stage(name: str, operation: Callable[[], None]) -> Action:
+        return Action(name, lambda _: operation())
 
     def _set_direction(self, direction: record.Direction) -> None:
         if self._adoption_record.direction not in ("adopt", direction):
@@ -149,8 +143,7 @@ class Adoption:
             self._publish_state()
 
     def _publish_state(self) -> None:
-        if self._context.held:
-            self._context.held.publish(self._inventory.settings.name, new=False)
+        self._context.publish(self._inventory)
 
     def _run_playbook(self, tag: str, names: Sequence[str] = ()) -> None:
         variables = {
@@ -194,9 +187,7 @@ class Adoption:
             functools.partial(self._report_step, ""),
         )
         pki.run(inventory, state, context.now, joining=frozenset())
-        bundles = preparation.build_bundles(
-            context, pipeline.Outcome(inventory=inventory, facts=facts_by_machine)
-        ).bundles
+        bundles = bundle.build(context, Machines(inventory, facts_by_machine)).by_machine
         converge.write_ansible_inventory(inventory, state, bundles)
         if not progress.touched:
             progress.proxy, progress.touched = (

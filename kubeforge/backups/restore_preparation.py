@@ -88,7 +88,7 @@ def parse_keys(content: bytes) -> keys.Keys:
 
 
 def _service_ranges(inventory: model.Inventory) -> restored_services.Ranges | None:
-    settings, migration = inventory.settings, inventory.migration
+    settings, migration = inventory.settings, inventory.derived.migration
     if "service-cluster-ip-range" in settings.component_flags.get("kube-apiserver", {}):
         return None
     fixed = {targets.API_SERVICE: settings.service_cidr.first[1]}
@@ -104,7 +104,7 @@ def _service_ranges(inventory: model.Inventory) -> restored_services.Ranges | No
 
 
 def _network(inventory: model.Inventory) -> restored_network.Network:
-    settings, migration = inventory.settings, inventory.migration
+    settings, migration = inventory.settings, inventory.derived.migration
     other_cidr = inventory.coexisting_values("pod_cidr").get("pod_cidr")
     change = migration if migration and migration.kind == network_plugins.SETTING else None
     return restored_network.Network(
@@ -209,7 +209,7 @@ def _adapt(
         taints={machine.name: inventory.node_taints(machine) for machine in inventory.cluster},
         service_ranges=_service_ranges(inventory),
         network=_network(inventory),
-        is_migrating=inventory.migration is not None,
+        is_migrating=inventory.derived.migration is not None,
     )
     old_keys = given or NO_KEYS
     if not (keeps_old_keys or managed_keys.writes_with_kms):

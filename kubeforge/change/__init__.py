@@ -1,1 +1,4 @@
-"""The mechanism of every change to a cluster: steps, their plan, the consent, and the executor."""
+"""The mechanism of every change to a cluster: a `step`, the `plan`, and the `executor`.
+
+Uses: converge, destruction, effects, inventory, remote_state, state.
+"""

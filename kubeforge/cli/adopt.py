@@ -12,9 +12,9 @@ import typer
 
 from kubeforge import errors
 from kubeforge.adoption import assessment, findings, inspection, record, rehearsal, steps
-from kubeforge.cli import common, init_from, upstream_options
-from kubeforge.commands import pipeline
-from kubeforge.commands.plan import preview as planning
+from kubeforge.cli import common, execution, init_from, upstream_options
+from kubeforge.commands import plan as planning
+from kubeforge.commands import up
 from kubeforge.config import hardening
 from kubeforge.inventory import load, model
 from kubeforge.paths import expand_home
@@ -136,16 +136,17 @@ def adopt(
                 else "After this, --undo is impossible."
             )
             common.confirm(errors.UnconfirmedChange([text], hint="confirm with --yes"))
-        with contextlib.closing(common.create_reporter()) as view:
-            context = pipeline.Context(state=state, reporter=view, now=common.now(), held=active_session)
+        with execution.context(state, active_session) as context:
             adoption = steps.Adoption(context, cluster_inventory, saved_record)
             if undo:
                 adoption.undo()
                 result = "The cluster runs its previous components again."
             elif finish:
                 adoption.finish()
-                view.note("The adoption is final. If the following stages fail, continue with: kubeforge up")
-                pipeline.run(context, cluster_inventory)
+                context.reporter.note(
+                    "The adoption is final. If the following stages fail, continue with: kubeforge up"
+                )
+                up.run(context, cluster_inventory)
                 result = "From now on, change the cluster with: kubeforge up"
             else:
                 adoption.convert_cluster()
@@ -171,7 +172,7 @@ def _show_finish_plan(
         )
     with contextlib.closing(common.create_reporter()) as view:
         view.stage_started("plan")
-        changes = planning.run(inventory, state, common.now(), view.step, after_adoption=True)
+        changes = planning.run(inventory, state, common.now(), view.step, after_adoption=True).plan
     if progress.proxy:
         lines.add("delete the DaemonSet kube-system/kube-proxy")
     for name, items in [

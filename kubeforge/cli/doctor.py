@@ -7,7 +7,7 @@ from rich import table, text
 from kubeforge import errors
 from kubeforge.air_gap import check as air_gap
 from kubeforge.cli import common, output
-from kubeforge.commands.decisions import observation
+from kubeforge.commands import observation
 from kubeforge.inventory import load, members, model
 from kubeforge.migrations import kinds, schedule
 from kubeforge.preflight import checks, facts, inspection

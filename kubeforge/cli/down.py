@@ -9,7 +9,8 @@ import typer
 from control_plane.lib.datastore_files import archive
 from kubeforge import errors
 from kubeforge.backups import datastore, key_checks, keyless_backups, lost_datastore
-from kubeforge.cli import common, output
+from kubeforge.change.step import Action, Context
+from kubeforge.cli import common, execution, output
 from kubeforge.commands import system_packages
 from kubeforge.config import backups, node_storage
 from kubeforge.converge import ansible
@@ -91,7 +92,6 @@ def down(
             common.exit_declined("nothing was removed")
     with common.working(cluster_inventory, state, "down", fetch=False) as active_session:
         journal.write_record(state.root / _RETAINED_RECORD, retained if any(retained.values()) else None)
-        view = common.create_reporter()
         kept_disks: dict[str, int] | None = {}
         # Machines that are not deleted keep a snapshot of their datastore.
         holders = datastore.datastore_machines(cluster_inventory)
@@ -107,8 +107,10 @@ def down(
             else b""
         )
         key = keyless_backups.save_encryption_key_copy(state, common.now(), keys) if keys else None
-        view.stage_started("down")
-        try:
+
+        def take_down(context: Context) -> None:
+            nonlocal kept_disks
+            view = context.reporter
             if machines and state.super_admin_kubeconfig.exists():
                 _clean(cluster_inventory, state, machines, view, keys, force, retained)
             if provider is not None:
@@ -119,8 +121,8 @@ def down(
                     )
                 active_session.release_locks()
                 destruction.destroy_cluster(provider, view.step, disks_stay=kept_disks != {})
-        finally:
-            view.close()
+
+        execution.perform(cluster_inventory, state, active_session, Action("down", take_down))
         ansible.drop_ssh_connections(state)
         _remove_state(state)
     common.console.print(f"Cluster {cluster_inventory.settings.name} is gone.")

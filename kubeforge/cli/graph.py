@@ -9,7 +9,7 @@ from kubeforge import errors
 from kubeforge.cli import common
 from kubeforge.cli import output as printing
 from kubeforge.inventory import clouds
-lazy from kubeforge.commands.plan import topology
+lazy from kubeforge.commands import topology
 
 
 def graph(

@@ -11,10 +11,11 @@ from rich import text
 
 from control_plane.lib import rehearsal_protocol
 from kubeforge import __version__, data_loss, errors, progress
+from kubeforge.change.step import KINDS, Item
 from kubeforge.cli import common, output, scope, signals, version
 from kubeforge.commands import limited_runs
-from kubeforge.commands.plan import model
-from kubeforge.commands.plan import preview as planning
+from kubeforge.commands import plan as planning
+from kubeforge.commands.steps.upgrade import NewRelease
 from kubeforge.effects import assessment, guard
 from kubeforge.effects import report as effects_report
 from kubeforge.effects.model import Effects
@@ -79,7 +80,7 @@ def plan(
     view.stage_started("plan")
     with signals.interrupt_on_signals():
         try:
-            result = planning.run(
+            found = planning.run(
                 cluster_inventory,
                 state,
                 datetime.datetime.now(datetime.UTC),
@@ -88,6 +89,7 @@ def plan(
                 allows_pod_restarts=allow_pod_restarts,
                 packages=packages,
             )
+            result = found.plan
             volume_lines = preview.lines(cluster_inventory, state, result.disruption.removed, common.now())
             volume_lines += (deleted_volumes := preview.deleted_volumes(cluster_inventory, state))
             rehearsal_result = _run_rehearsal(cluster_inventory, state, view) if rehearse else None
@@ -98,7 +100,7 @@ def plan(
             raise
         finally:
             view.close()
-    common.print_warnings(result.warnings)
+    common.print_warnings(found.warnings)
     code = (
         EXIT_DESTRUCTIVE
         if rehearsal_result and rehearsal_result.has_destructive_findings
@@ -107,7 +109,7 @@ def plan(
         else EXIT_CHANGES
     )
     if is_json:
-        document = _plan_as_json(cluster_inventory.settings.name, result, diffs)
+        document = _plan_as_json(cluster_inventory.settings.name, found, diffs)
         document["effects"] = effects_report.document(result.effects)
         document |= {"volumes": volume_lines} if volume_lines else {}
         output.print_json(
@@ -130,18 +132,18 @@ def plan(
     for machine in result.machines:
         _print_plan_items(machine.name, machine.items, diffs)
     _print_plan_items(f"cluster {cluster_inventory.settings.name}", result.cluster, diffs)
-    if result.upgrade:
-        title = f"upgrade from {result.upgrade.source_releases} to {result.upgrade.to}"
+    if release := result.find(NewRelease):
+        title = f"upgrade from {release.pending.source_releases} to {release.pending.to}"
         common.console.print(
             text.Text.assemble("\n", (title, "bold"), ", after a backup of the datastore, in this order:"),
             soft_wrap=True,
         )
-        for line in result.describe_upgrade_waves:
+        for line in found.upgrade_order:
             common.console.print(f"  {line}", markup=False, soft_wrap=True)
     if not result.is_empty:
-        _print_steps(result)
-    if result.left_out:
-        common.print_lines(["", limited_runs.remaining_work_message(result.left_out)])
+        _print_steps(found)
+    if found.left_out:
+        common.print_lines(["", limited_runs.remaining_work_message(found.left_out)])
     if rehearsal_result:
         common.print_lines(["", *report.format_report(rehearsal_result), ""])
     if result.is_empty:
@@ -170,9 +172,8 @@ def plan(
     raise typer.Exit(code)
 
 
-def _print_steps(result: model.Plan) -> None:
-    migration = list(map(str, result.migration))
-    stages = ", ".join(step for step in result.steps if step not in migration)
+def _print_steps(found: planning.Preview) -> None:
+    migration, stages = found.migration, ", ".join(found.stages)
     common.console.print("\nsteps", style="bold")
     then = "the steps of the migration, and the stages again" if migration else ""
     common.print_lines([f"  {', then '.join(filter(None, (stages, then)))}"])
@@ -205,7 +206,8 @@ def _run_rehearsal(
         raise
 
 
-def _plan_as_json(cluster: str, result: model.Plan, show_diffs: bool) -> dict[str, Any]:
+def _plan_as_json(cluster: str, found: planning.Preview, show_diffs: bool) -> dict[str, Any]:
+    result, release = found.plan, found.plan.find(NewRelease)
     items_by_machine = [
         *((machine.name, machine.items) for machine in result.machines),
         (None, result.cluster),
@@ -216,10 +218,10 @@ def _plan_as_json(cluster: str, result: model.Plan, show_diffs: bool) -> dict[st
         for machine, items in items_by_machine
         for item in items
     ]
-    upgrade = result.upgrade and {
-        "from": result.upgrade.source_releases,
-        "to": result.upgrade.to,
-        "order": result.describe_upgrade_waves,
+    upgrade = release and {
+        "from": release.pending.source_releases,
+        "to": release.pending.to,
+        "order": found.upgrade_order,
     }
     document: dict[str, Any] = {
         "cluster": cluster,
@@ -227,15 +229,15 @@ def _plan_as_json(cluster: str, result: model.Plan, show_diffs: bool) -> dict[st
         "changes": changes,
         "upgrade": upgrade,
     }
-    document["steps"] = list(result.steps)
-    return document | ({"outside_limit": list(result.left_out)} if result.left_out else {})
+    document["steps"] = [*found.stages, *found.migration]
+    return document | ({"outside_limit": list(found.left_out)} if found.left_out else {})
 
 
-def _print_plan_items(title: str, items: tuple[model.Item, ...], show_diffs: bool) -> None:
+def _print_plan_items(title: str, items: tuple[Item, ...], show_diffs: bool) -> None:
     if not items:
         return
     common.console.print(f"\n{title}", style="bold")
-    for kind in model.KINDS:
+    for kind in KINDS:
         for item in items:
             if item.kind != kind:
                 continue

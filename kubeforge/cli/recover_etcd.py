@@ -6,7 +6,8 @@ import typer
 
 from kubeforge import errors
 from kubeforge.backups import datastore, etcd_health
-from kubeforge.cli import common, output
+from kubeforge.change.step import Action, Context
+from kubeforge.cli import common, execution, output
 from kubeforge.pki import expiry_report
 from kubeforge.providers import provisioning
 from kubeforge.status import machine_status
@@ -31,7 +32,7 @@ def recover_etcd(
     if not cluster_inventory.etcd:
         raise errors.ConfigError(["this cluster has no etcd: its datastore is SQLite"])
     common.require_converged(cluster_inventory, state)
-    with common.working(cluster_inventory, state, "recover-etcd"):
+    with common.working(cluster_inventory, state, "recover-etcd") as active_session:
         connected_inventory = provisioning.with_connections(cluster_inventory, state)
         statuses = machine_status.read_all(connected_inventory, state)
         reports = {machine.name: statuses[machine.name].etcd for machine in connected_inventory.etcd}
@@ -50,15 +51,14 @@ def recover_etcd(
         prompt = f"Make {survivor} the only etcd member? Writes that it has not received are lost."
         if not yes and not output.confirm(prompt):
             common.exit_declined("nothing was changed")
-        view = common.create_reporter()
-        try:
-            view.stage_started("recover")
-            running_names = [
-                name for name, status in statuses.items() if status.release and not status.problem
-            ]
-            datastore.recover_etcd_quorum(connected_inventory, state, survivor, running_names, view.step)
-        finally:
-            view.close()
+        running = [name for name, status in statuses.items() if status.release and not status.problem]
+
+        def recover(context: Context) -> None:
+            datastore.recover_etcd_quorum(
+                connected_inventory, state, survivor, running, context.reporter.step
+            )
+
+        execution.perform(connected_inventory, state, active_session, Action("recover", recover))
     lines = [
         f"etcd runs with {survivor} as its only member, and the API is back.",
         f"Its data from before is kept in {datastore.DATA_DIRECTORIES['etcd'][0]}/member.before-recovery-*.",

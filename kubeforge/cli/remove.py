@@ -1,28 +1,21 @@
 """`kubeforge remove`: removes machines from the cluster, including dead ones."""
 
-import contextlib
-import shlex
 from collections.abc import Sequence
 from typing import Annotated
 
-import msgspec
 import typer
 
 from kubeforge import data_loss, errors
-from kubeforge.backups import scheduled
-from kubeforge.change.consent import Consent
-from kubeforge.cli import common, output, volume_actions
-from kubeforge.commands import preparation
-from kubeforge.commands.context import Context
-from kubeforge.commands.decisions import decision
-from kubeforge.commands.decisions.model import Plan
+from kubeforge.change.step import Context
+from kubeforge.cli import common, execution, output, volume_actions
+from kubeforge.commands import removal as removing
 from kubeforge.config import decode
+from kubeforge.consent import Consent
 from kubeforge.effects import guard
-from kubeforge.inventory import applied, model
+from kubeforge.inventory import model
 from kubeforge.membership import credentials, removal
 from kubeforge.objects import volume_losses
 from kubeforge.providers import provisioning
-from kubeforge.remote_state import revisions
 from kubeforge.state import journal
 from kubeforge.state import local as states
 from kubeforge.workloads import drain
@@ -74,23 +67,29 @@ def remove(
         raise typer.BadParameter(str(error), param_hint="--timeout") from error
     cluster_inventory, state = common.open_cluster(inventory)
     common.require_state(cluster_inventory, state)
-    given = Consent(downtime=allow_downtime, data_loss=allow_data_loss)
-    connected_inventory = msgspec.structs.replace(
-        provisioning.with_connections(cluster_inventory, state), allows_downtime=allow_downtime
-    )
+    given = Consent(downtime=allow_downtime, force=force, data_loss=allow_data_loss)
+    connected_inventory = provisioning.with_connections(cluster_inventory, state)
     move_volumes = move_volumes or (not yes and _accepts_offer_to_move(cluster_inventory, state, names))
     if move_volumes:
         common.refresh_state(cluster_inventory, state)
         # An interrupted move has been decided, and may keep pods down until it is finished.
         if not journal.entries(state, journal.VOLUMES):
-            plan = _decide(connected_inventory, state, names, given, force=force, moves_volumes=True)
-            removal.require_quorum(connected_inventory, state, plan.membership.first)
-        volume_actions.vacate(
-            cluster_inventory, state, names, yes=yes, force=force, allows_downtime=allow_downtime
-        )
+            leaving = removing.observe(connected_inventory, state, names, force=force, moves_volumes=True)
+            execution.confirm(
+                state, given, removing.plan(removing.Remove(names), connected_inventory, leaving)
+            )
+            removal.require_quorum(connected_inventory, state, leaving.members)
+        volume_actions.vacate(cluster_inventory, state, names, given, yes=yes)
     with common.working(cluster_inventory, state, "remove") as active_session:
+
+        def move_new_volumes(context: Context) -> None:
+            if move_volumes:
+                volume_actions.vacate_again(cluster_inventory, names, context)
+
         try:
-            plan = _decide(connected_inventory, state, names, given, force=force)
+            leaving = removing.observe(connected_inventory, state, names, force=force)
+            step = removing.Remove(names, seconds, move_new_volumes)
+            plan = execution.confirm(state, given, removing.plan(step, connected_inventory, leaving))
         except (data_loss.Refused, errors.StateError) as refusal:
             if force:
                 _revoke_despite(refusal, connected_inventory, state, names, yes=yes)
@@ -99,67 +98,19 @@ def remove(
             f"Remove {', '.join(names)} from cluster {cluster_inventory.settings.name}?"
         ):
             common.exit_declined("nothing was removed")
-        to_remove = plan.membership.first
-        removed_names = [name for name in names if all(member.name != name for member in to_remove)]
-        with contextlib.closing(common.create_reporter()) as view:
-            view.stage_started("remove")
-
-            def move_new_volumes() -> None:
-                if move_volumes:
-                    volume_actions.vacate_again(
-                        cluster_inventory, state, names, view, force=force, allows_downtime=allow_downtime
-                    )
-
-            active_session.release_locks(*names)
-            warnings = removal.remove_machines(
-                plan.inventory,
-                state,
-                to_remove,
-                view.step,
-                force=force,
-                allows_data_loss=allow_data_loss,
-                timeout=seconds,
-                after_drain=move_new_volumes,
-            )
-            active_session.publish(cluster_inventory.settings.name, new=False)
-            if removed_names or any(member.roles != ("workers",) for member in to_remove):
-                running = applied.as_applied(connected_inventory, state)
-                warnings = (*warnings, *scheduled.back_up_after_change(running, state, view.step))
-    for warning in warnings:
-        common.console.print(f"warning: {warning}", markup=False, soft_wrap=True)
-    if removed_names:
-        common.console.print(f"Already removed: {', '.join(removed_names)}.")
-    if to_remove:
-        common.console.print(f"Removed from the cluster: {', '.join(member.name for member in to_remove)}.")
+        results = execution.run(state, active_session, given, plan)
+    common.print_lines(f"warning: {line}" for line in results[removing.Notes].lines)
+    if leaving.already_removed:
+        common.console.print(f"Already removed: {', '.join(leaving.already_removed)}.")
+    if leaving.members:
+        common.console.print(
+            f"Removed from the cluster: {', '.join(member.name for member in leaving.members)}."
+        )
     if still_listed := [name for name in names if cluster_inventory.find_machine(name)]:
         common.console.print(
             f"Remove {', '.join(still_listed)} from the inventory too. Otherwise the next `kubeforge up` "
             "undoes this."
         )
-
-
-def _decide(
-    inventory: model.Inventory,
-    state: states.ClusterState,
-    names: Sequence[str],
-    given: Consent,
-    *,
-    force: bool,
-    moves_volumes: bool = False,
-) -> Plan:
-    """Return the plan, if the user has agreed to all of it. Raises: errors.KubeforgeError."""
-    # An interrupted run may have left nothing to do but to publish the state.
-    removed_names = removal.already_removed(inventory, state, names)
-    leaving = removal.find_members(inventory, state, [name for name in names if name not in removed_names])
-    journal.require_allowed(state, journal.MACHINE_REMOVAL)
-    revisions.require_passphrase(state)
-    removal.require_remaining_datastore(state, leaving)
-    plan = decision.decide_removal(inventory, leaving, force=force, moves_volumes=moves_volumes)
-    flags = [*(["--force"] if force else []), *(["--move-volumes"] if moves_volumes else [])]
-    with contextlib.closing(common.create_reporter()) as view:
-        view.stage_started("plan")
-        context = Context(state=state, reporter=view, now=common.now(), consent=given)
-        return preparation.confirm(context, plan, None, shlex.join(["kubeforge", "remove", *names, *flags]))
 
 
 def _revoke_despite(

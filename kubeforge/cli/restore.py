@@ -1,6 +1,5 @@
 """`kubeforge restore`: restores the cluster from a backup."""
 
-import contextlib
 import shlex
 from pathlib import Path
 from typing import Annotated
@@ -10,8 +9,8 @@ import typer
 from control_plane.lib.datastore_files import keys as at_rest
 from kubeforge import errors
 from kubeforge.backups import datastore, restore_preparation
-from kubeforge.cli import backup, common, output
-from kubeforge.commands import pipeline, restoration
+from kubeforge.cli import backup, common, execution, output
+from kubeforge.commands import restoration
 from kubeforge.volumes import transfer
 
 
@@ -71,9 +70,9 @@ def restore(
                 common.print_lines(shown)
                 if not output.confirm(f"Replace all objects of cluster {name} with those in {file}?"):
                     common.exit_declined("nothing was replaced")
-            with contextlib.closing(common.create_reporter()) as view:
+            with execution.context(state, active_session) as context:
                 cluster_inventory = restoration.run(
-                    pipeline.Context(state=state, reporter=view, now=common.now(), held=active_session),
+                    context,
                     cluster_inventory,
                     saved_backup,
                     shlex.join(["kubeforge", "restore", file, *options]),

@@ -6,9 +6,11 @@ from typing import Annotated
 import typer
 
 from kubeforge import errors
-from kubeforge.change.consent import Consent
-from kubeforge.cli import common, output
-from kubeforge.commands import pending_edits, pipeline
+from kubeforge.change.step import Action, Context
+from kubeforge.cli import common, execution, output
+from kubeforge.commands import pending_edits, up
+from kubeforge.commands.results import Machines
+from kubeforge.consent import Consent
 from kubeforge.effects import guard
 from kubeforge.health import last_failure
 from kubeforge.inventory import applied, members, model
@@ -42,8 +44,7 @@ def rollback(
             cluster_inventory, state, runs_roles=False, current_settings=_OWN_SETTINGS
         )
         connected_inventory = pending_edits.connect_playbooks(held_back, state)
-        view = common.create_reporter()
-        try:
+        with contextlib.closing(common.create_reporter()) as view:
             view.stage_started("preflight")
             facts_by_name = preflight.run(
                 connected_inventory,
@@ -52,8 +53,6 @@ def rollback(
                 identity.cluster_fingerprint(state),
                 recorded=members.read(state),
             )
-        finally:
-            view.close()
         if older_version := kubernetes_rollback.find_rollback(connected_inventory, facts_by_name, state):
             _roll_back_kubernetes(
                 cluster_inventory,
@@ -61,7 +60,7 @@ def rollback(
                 active_session,
                 older_version,
                 yes=yes,
-                allows_downtime=allow_downtime,
+                given=Consent(risks=True, downtime=allow_downtime),
             )
             return
         target_release = rollouts.plan_rollback(
@@ -81,18 +80,17 @@ def rollback(
         common.print_warnings(held_back.warnings)
         if not yes and not output.confirm("Roll back?"):
             common.exit_declined("nothing was changed")
-        view = common.create_reporter()
-        try:
-            view.stage_started("rollback")
-            rollouts.run(connected_inventory, state, target_release, view.step)
+
+        def roll_back(context: Context) -> None:
+            rollouts.run(connected_inventory, state, target_release, context.reporter.step)
             # The machines have their earlier settings again, and another release takes over.
             # Unfinished work on data stays: the record of a move can be all that is left of a PV.
             journal.finish(state, journal.ROLLOUT, journal.REMOVAL)
             for record in (applied, last_failure, lasting_changes):
                 record.forget(state)
             common.print_warnings(journal.share(state))
-        finally:
-            view.close()
+
+        execution.perform(connected_inventory, state, active_session, Action("rollback", roll_back))
     common.console.print(
         (
             f"Cluster {cluster_inventory.settings.name} runs "
@@ -110,7 +108,7 @@ def _roll_back_kubernetes(
     target: kubernetes_rollback.Rollback,
     *,
     yes: bool,
-    allows_downtime: bool,
+    given: Consent,
 ) -> None:
     """Run the stages of `up` with the older binaries that the machines have kept."""
     if removal_plan.find_removals(inventory, members.read(state)).all_members:
@@ -122,7 +120,6 @@ def _roll_back_kubernetes(
     pending_edits.refuse_fixed_edits([name for name in held_back.fixed_edits if name != applied.BINARIES])
     inventory = provisioning.with_connections(held_back.inventory, state)
     common.print_warnings(held_back.warnings)
-    stages = tuple(stage for stage in pipeline.STAGES if stage.name in _KUBERNETES_STAGES)
     common.print_lines(
         [
             f"Rollback from Kubernetes {target.now} to {target.to}, with the API servers last.",
@@ -131,17 +128,12 @@ def _roll_back_kubernetes(
     )
     if not yes and not output.confirm("Roll back?"):
         common.exit_declined("nothing was changed")
-    with contextlib.closing(common.create_reporter()) as view:
-        context = pipeline.Context(
-            state=state,
-            reporter=view,
-            now=common.now(),
-            held=active_session,
-            consent=Consent(risks=True, downtime=allows_downtime),
-            kept_packages=target.packages,
+    with execution.context(state, active_session, given) as context:
+        older, steps = (
+            kubernetes_rollback.with_version(inventory, target.to),
+            up.steps_named(*_KUBERNETES_STAGES),
         )
-        outcome = pipeline.run(context, kubernetes_rollback.with_version(inventory, target.to), stages)
-        applied.amend(state, outcome.inventory)
+        applied.amend(state, up.run(context, older, steps, kept_packages=target.packages)[Machines].inventory)
         common.print_warnings(journal.share(state))
     common.print_lines(
         [

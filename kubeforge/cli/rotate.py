@@ -1,6 +1,5 @@
 """`kubeforge rotate`: rotates CAs and keys while the cluster keeps running."""
 
-import contextlib
 from pathlib import Path
 from typing import Annotated
 
@@ -8,8 +7,8 @@ import typer
 
 from control_plane.lib.tls import certificates
 from kubeforge import errors
-from kubeforge.cli import common
-from kubeforge.commands import pipeline, rotation
+from kubeforge.cli import common, execution
+from kubeforge.commands import rotation
 from kubeforge.commands.rotation import CA_PATHS, ROTATION_TARGETS
 from kubeforge.inventory import model
 from kubeforge.pki import custom_ca
@@ -52,8 +51,7 @@ def rotate(
     with common.working(cluster_inventory, state, "rotate") as active_session:
         plan = rotation.plan(what, cluster_inventory, state, common.now(), supplied_ca)
         common.print_warnings(plan.warnings)
-        with contextlib.closing(common.create_reporter(plain=plain)) as view:
-            context = pipeline.Context(state=state, reporter=view, now=common.now(), held=active_session)
+        with execution.context(state, active_session, plain=plain) as context:
             messages = rotation.run(context, plan)
     common.print_lines(messages)
 

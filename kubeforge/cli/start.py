@@ -1,11 +1,11 @@
 """`kubeforge start`: brings a cluster back after `stop`."""
 
-import contextlib
 from typing import Annotated
 
 import typer
 
-from kubeforge.cli import common
+from kubeforge.change.step import Action, Context
+from kubeforge.cli import common, execution
 from kubeforge.commands import shutdown
 from kubeforge.destruction import machines as destruction
 from kubeforge.providers import interface, provisioning
@@ -28,8 +28,10 @@ def start(
         if cluster_inventory.settings.provider == "local"
         else None
     )
-    with contextlib.closing(common.create_reporter()) as view:
-        view.stage_started("start")
+
+    def start_cluster(context: Context) -> None:
+        """The lock is on the machines, so they have to run first."""
+        view = context.reporter
         if provider:
             # Unlike power_on, this also restores the network after a reboot of this computer.
             names = {machine.name for machine in provider.describe()}
@@ -48,6 +50,8 @@ def start(
                 provisioning.with_connections(cluster_inventory, state), state, view.step, force=force
             ):
                 view.note(f"warning: {problem}")
+
+    execution.perform(cluster_inventory, state, None, Action("start", start_cluster))
     common.print_lines(
         [f"Cluster {cluster_inventory.settings.name} is running at {cluster_inventory.api_url}"]
     )

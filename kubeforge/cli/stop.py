@@ -1,12 +1,12 @@
 """`kubeforge stop`: shuts a whole cluster down, so that `start` brings it back as it was."""
 
-import contextlib
 from typing import Annotated
 
 import typer
 
 from kubeforge import errors
-from kubeforge.cli import common
+from kubeforge.change.step import Action, Context
+from kubeforge.cli import common, execution
 from kubeforge.commands import shutdown
 from kubeforge.providers import provisioning
 
@@ -33,21 +33,18 @@ def stop(
         if cluster_inventory.settings.provider == "local"
         else None
     )
-    with (
-        common.working(cluster_inventory, state, "stop") as active_session,
-        contextlib.closing(common.create_reporter()) as view,
-    ):
-        view.stage_started("stop")
+
+    def stop_cluster(context: Context) -> None:
         if provider is None or any(machine.running for machine in provider.describe()):
-            skipped_machines = shutdown.stop(
-                provisioning.with_connections(cluster_inventory, state), state, view.step, force=force
-            )
-            for problem in skipped_machines:
-                view.note(f"warning: {problem}")
+            connected = provisioning.with_connections(cluster_inventory, state)
+            context.warn(*shutdown.stop(connected, state, context.reporter.step, force=force))
         if provider:
             active_session.release_locks()
             for machine in cluster_inventory.machines:
                 provider.power_off(machine.name)
+
+    with common.working(cluster_inventory, state, "stop") as active_session:
+        execution.perform(cluster_inventory, state, active_session, Action("stop", stop_cluster))
     power_hint = "" if provider else " You can now shut the machines down."
     common.print_lines(
         [

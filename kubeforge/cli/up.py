@@ -1,6 +1,5 @@
 """`kubeforge up`: from an inventory to a running cluster."""
 
-import contextlib
 import shlex
 import shutil
 from collections.abc import Sequence
@@ -9,11 +8,14 @@ from typing import Annotated
 import typer
 from rich import table
 
-from kubeforge import errors
-from kubeforge.change import consent
-from kubeforge.cli import backup, common, removal_prompt, scope
-from kubeforge.commands import limited_runs, migration, pipeline, tool_installation
+from kubeforge import consent, errors
+from kubeforge.change.step import Results
+from kubeforge.cli import backup, common, execution, scope
+from kubeforge.commands import limited_runs, migration, tool_installation
+from kubeforge.commands import up as steps_of_up
+from kubeforge.commands.results import Changed, LeftOut, Machines
 from kubeforge.effects import guard
+from kubeforge.health import verify
 from kubeforge.inventory import load, model
 from kubeforge.state import local as states
 
@@ -26,7 +28,7 @@ def up(
         typer.Option(
             "--until",
             metavar="STAGE",
-            help=f"Stop after this stage: {', '.join(stage.name for stage in pipeline.STAGES)}.",
+            help=f"Stop after this stage: {', '.join(step.name for step in steps_of_up.STEPS)}.",
             show_default=False,
         ),
     ] = "",
@@ -62,9 +64,7 @@ def up(
     load.reject_invalid_values(cluster_inventory)
     common.warn_about_unused_variables(cluster_inventory)
     common.offer_pulumi_install(cluster_inventory)
-    stages = pipeline.stages_up_to(until) if until else pipeline.STAGES
-    if until in pipeline.ALIASES:
-        common.print_warnings([f"the stage {until} is now called {pipeline.ALIASES[until]}"])
+    steps = steps_of_up.steps_up_to(until) if until else steps_of_up.STEPS
     with common.working(cluster_inventory, state, "up") as active_session:
         if active_session.fetched_newer_state:
             cluster_inventory, _ = common.open_cluster(
@@ -81,39 +81,31 @@ def up(
             empty_datastore=start_empty,
         )
 
-        def run_pipeline(agreed: consent.Consent) -> pipeline.Outcome:
-            with contextlib.closing(common.create_reporter(plain=plain, verbose=verbose)) as view:
-                context = pipeline.Context(
-                    state=state,
-                    reporter=view,
-                    now=common.now(),
-                    held=active_session,
-                    consent=agreed,
-                    scope=run_scope,
-                )
+        def apply(agreed: consent.Consent) -> Results:
+            with execution.context(
+                state, active_session, agreed, run_scope, plain=plain, verbose=verbose
+            ) as context:
                 return migration.run(
                     context,
                     cluster_inventory,
                     lambda: common.open_cluster(inventory)[0],
-                    stages,
+                    steps,
                     packages=packages,
                 )
 
-        outcome = removal_prompt.asking(run_pipeline, given)
-        machines = limited_runs.machines_within_limit(outcome.inventory, run_scope).machines
+        results = execution.asking(apply, given)
+        machines = limited_runs.machines_within_limit(results[Machines].inventory, run_scope).machines
         if not until:
-            _install_tools(outcome, state, machines)
+            _install_tools(results[Machines], state, machines)
     if not until:
-        _print_summary(outcome, state, machines)
+        _print_summary(results, state, machines)
         if cluster_inventory.settings.backup.admin_host_directory:
             _fetch_backups(cluster_inventory, state)
 
 
-def _install_tools(
-    outcome: pipeline.Outcome, state: states.ClusterState, machines: Sequence[model.Machine]
-) -> None:
+def _install_tools(seen: Machines, state: states.ClusterState, machines: Sequence[model.Machine]) -> None:
     names = {machine.name for machine in machines}
-    architectures = {name: facts.arch for name, facts in outcome.facts.items() if name in names}
+    architectures = {name: facts.arch for name, facts in seen.facts.items() if name in names}
     announced: set[str] = set()
 
     def announce(progress: str) -> None:
@@ -121,7 +113,7 @@ def _install_tools(
             announced.add(release)
             common.print_lines([f"Downloading {release}."])
 
-    common.print_warnings(tool_installation.run(outcome.inventory, architectures, state, announce))
+    common.print_warnings(tool_installation.run(seen.inventory, architectures, state, announce))
 
 
 def _fetch_backups(inventory: model.Inventory, state: states.ClusterState) -> None:
@@ -132,15 +124,13 @@ def _fetch_backups(inventory: model.Inventory, state: states.ClusterState) -> No
         common.stderr.print(f"warning: backups were not fetched: {error}", markup=False, soft_wrap=True)
 
 
-def _print_summary(
-    outcome: pipeline.Outcome, state: states.ClusterState, machines: Sequence[model.Machine]
-) -> None:
-    inventory = outcome.inventory
-    nodes = {node.name: node for node in outcome.verify.nodes} if outcome.verify else {}
+def _print_summary(results: Results, state: states.ClusterState, machines: Sequence[model.Machine]) -> None:
+    inventory, verified = results[Machines].inventory, results.find(verify.Result)
+    nodes = {node.name: node for node in verified.nodes} if verified else {}
     output_table = table.Table(box=None, header_style="bold", pad_edge=False)
     for heading in ("MACHINE", "ADDRESS", "ROLE", "NODE", "VERSION", "POD CIDR", "CHANGED"):
         output_table.add_column(heading, no_wrap=True)
-    changed_by_machine = outcome.converge.changed if outcome.converge else {}
+    changed_by_machine = Changed.in_total(results).machines
     for machine in machines:
         node = nodes.get(machine.name)
         output_table.add_row(
@@ -154,15 +144,15 @@ def _print_summary(
         )
     common.console.print()
     common.console.print(output_table, soft_wrap=True)
-    stage_times = "  ".join(f"{name} {seconds:.1f} s" for name, seconds in outcome.times)
-    total = sum(seconds for _, seconds in outcome.times)
+    stage_times = "  ".join(f"{name} {seconds:.1f} s" for name, seconds in results.times)
+    total = sum(seconds for _, seconds in results.times)
     common.console.print(
         f"\nCluster {inventory.settings.name} is up at {inventory.api_url}", markup=False, soft_wrap=True
     )
     common.console.print(f"Time: {stage_times}  (total {total:.1f} s)", soft_wrap=True)
-    if outcome.converge and outcome.converge.left_out:
-        common.print_lines([limited_runs.remaining_work_message(outcome.converge.left_out)])
-    common.print_lines(outcome.follow_ups)
+    if left_out := results[LeftOut].names:
+        common.print_lines([limited_runs.remaining_work_message(left_out)])
+    common.print_lines(results[migration.FollowUps].lines)
     common.print_lines(_usage_lines(state))
 
 

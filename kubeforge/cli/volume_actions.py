@@ -5,8 +5,12 @@ from collections.abc import Iterator, Sequence
 
 from control_plane.api import resources
 from control_plane.client import rest
-from kubeforge import api_session, errors, progress
-from kubeforge.cli import common, output
+from kubeforge import api_session, consent, errors
+from kubeforge.change import executor
+from kubeforge.change.step import Context
+from kubeforge.cli import common, execution, output
+from kubeforge.commands import transfers as transferring
+from kubeforge.consent import Consent
 from kubeforge.inventory import model
 from kubeforge.objects import volume_losses
 from kubeforge.state import local as states
@@ -84,27 +88,18 @@ def vacate(
     inventory: model.Inventory,
     state: states.ClusterState,
     nodes: Sequence[str],
+    given: Consent,
     *,
     yes: bool,
-    force: bool,
-    allows_downtime: bool = False,
 ) -> None:
     """Move all volumes off machines that are about to be removed, or restore them if a machine is lost."""
     copies.require_enabled(inventory)
     agents = agent_calls.Agents(inventory, state)
     with working(agents, "move"):
-        _evacuate(agents, nodes, yes=yes, force=force, allows_downtime=allows_downtime)
+        _evacuate(agents, nodes, given, yes=yes)
 
 
-def vacate_again(
-    inventory: model.Inventory,
-    state: states.ClusterState,
-    nodes: Sequence[str],
-    view: progress.Reporter,
-    *,
-    force: bool,
-    allows_downtime: bool = False,
-) -> None:
+def vacate_again(inventory: model.Inventory, nodes: Sequence[str], context: Context) -> None:
     """Move the volumes that were created since `vacate`. The caller holds the lock, and has the consent."""
 
     async def cordon(api: rest.Client) -> None:
@@ -112,25 +107,17 @@ def vacate_again(
             if node := await rebinding.get_or_none(api, resources.NODES, name):
                 await cordons.cordon(api, node)
 
-    api_session.run(state, cordon, repeatable=True)  # With --force, no drain has done that.
-    _evacuate(
-        agent_calls.Agents(inventory, state),
-        nodes,
-        yes=True,
-        force=force,
-        allows_downtime=allows_downtime,
-        view=view,
-    )
+    api_session.run(context.state, cordon, repeatable=True)  # With --force, no drain has done that.
+    _evacuate(agent_calls.Agents(inventory, context.state), nodes, context.consent, yes=True, within=context)
 
 
 def _evacuate(
     agents: agent_calls.Agents,
     nodes: Sequence[str],
+    given: Consent,
     *,
     yes: bool,
-    force: bool,
-    allows_downtime: bool,
-    view: progress.Reporter | None = None,
+    within: Context | None = None,
 ) -> None:
     """Return only once the nodes have no volume, also none that was created during the transfers."""
     for rounds_left in reversed(range(_MAX_ROUNDS + 1)):
@@ -149,15 +136,7 @@ def _evacuate(
         if not chosen.transfers:
             return
         if rounds_left:
-            confirm_and_run(
-                agents,
-                observed,
-                chosen.transfers,
-                yes=yes,
-                force=force,
-                allows_downtime=allows_downtime,
-                view=view,
-            )
+            _confirm_and_run(agents, observed, chosen.transfers, given, yes=yes, within=within)
     raise errors.ConvergeError(
         f"new volumes keep appearing on {', '.join(nodes)}", hint="cordon it, and run the command again"
     )
@@ -177,73 +156,54 @@ def working(
         yield finished
 
 
-def confirm_and_run(
+def _confirm_and_run(
     agents: agent_calls.Agents,
     observed: observation.Observed,
     transfers: Sequence[planning.Transfer],
+    given: Consent,
     *,
     yes: bool,
-    force: bool,
-    allows_downtime: bool,
     dry_run: bool = False,
-    view: progress.Reporter | None = None,
+    within: Context | None = None,
 ) -> None:
-    """`view` is the caller's reporter, if that is showing progress already."""
+    """`within` is the context of the caller's step, if that is showing progress already."""
     harm = disruption.assess(agents.state, observed, transfers)
-    refusal = harm.refusal(force=force, allows_downtime=allows_downtime)
-    warnings = [*harm.warnings, *(harm.problems if dry_run or not refusal else ())]
+    plan = transferring.plan(agents, transferring.Chosen(transfers, harm))
+    refused = [refusal.error for refusal in plan.refusals if not given.lifts(refusal)]
+    warnings = [*harm.warnings, *(harm.problems if dry_run or not refused else ())]
     for line in (
         *planning.describe(transfers, observed, common.now()),
-        *(f"warning: {text}" for text in warnings),
+        *(f"warning: {it}" for it in warnings),
     ):
-        if view:
-            view.note(line)
+        if within:
+            within.reporter.note(line)
         else:
             common.print_lines([line])
     if dry_run:
-        common.print_lines([f"This would be refused: {refusal.hint}"] if refusal else [])
+        common.print_lines(f"This would be refused: {error.hint}" for error in refused[-1:])
         return
-    if not (force or allows_downtime) and (
-        pods := [pod for each in transfers if not each.is_source_lost for pod in each.bare_pods]
-    ):
-        raise errors.ConfigError(
-            [f"pod {pod} has to stop, and no controller would recreate it" for pod in pods],
-            hint="delete it yourself, or add --force",
-        )
-    if refusal:
-        raise refusal
+    consent.require(plan.refusals, given)
     if not yes and not output.confirm("Continue?"):
         common.exit_declined("nothing was changed")
-    with contextlib.ExitStack() as stack:
-        if view is None:
-            view = stack.enter_context(contextlib.closing(common.create_reporter()))
-            view.stage_started("volumes")
-        downtime = harm.downtime(view.note, force=force, allows_downtime=allows_downtime)
-        transfer.Runner(agents, view, downtime).run_all(transfers, common.now)
+    if within:
+        executor.run(within, plan)
+    else:
+        execution.run(agents.state, None, given, plan)
 
 
 def run_selection(
     agents: agent_calls.Agents,
     observed: observation.Observed,
     chosen: planning.Selection,
+    given: Consent,
     *,
     yes: bool,
-    force: bool,
-    allows_downtime: bool,
     dry_run: bool,
 ) -> None:
     """Run the transfers, and then raise errors.ConvergeError for the volumes that have none."""
     if chosen.transfers:
         common.print_warnings(chosen.problems)
-        confirm_and_run(
-            agents,
-            observed,
-            chosen.transfers,
-            yes=yes,
-            force=force,
-            allows_downtime=allows_downtime,
-            dry_run=dry_run,
-        )
+        _confirm_and_run(agents, observed, chosen.transfers, given, yes=yes, dry_run=dry_run)
     if chosen.problems:
         raise errors.ConvergeError(
             "\n".join(chosen.problems), hint="these volumes are unchanged; see: kubeforge volumes list"

@@ -1,6 +1,5 @@
 """`kubeforge volumes`: lists, backs up, restores and moves the volumes on the nodes' disks."""
 
-import contextlib
 from collections.abc import Iterable, Sequence
 from typing import Annotated
 
@@ -9,8 +8,10 @@ from rich import table
 
 from control_plane.lib.volume_copies import records
 from kubeforge import errors
-from kubeforge.cli import common, help, inventories, output, volume_actions
+from kubeforge.change.step import Action
+from kubeforge.cli import common, execution, help, inventories, output, volume_actions
 from kubeforge.commands import volume_recovery
+from kubeforge.consent import Consent
 from kubeforge.effects import guard
 from kubeforge.images.push import format_size
 from kubeforge.state import encryption
@@ -175,7 +176,7 @@ def restore(
         for name in new:
             chosen += selection.new_volume(observed, catalog, name, into, at, to)
         volume_actions.run_selection(
-            agents, observed, chosen, yes=yes, dry_run=dry_run, force=force, allows_downtime=allow_downtime
+            agents, observed, chosen, Consent(downtime=allow_downtime, force=force), yes=yes, dry_run=dry_run
         )
     if not chosen.transfers:
         common.print_lines([f"{node} lacks no volume."])
@@ -215,7 +216,7 @@ def move(
         _require_known_nodes(observed, [node])
         chosen = selection.moves(agents, observed, wanted, [node] if node else [], to)
         volume_actions.run_selection(
-            agents, observed, chosen, yes=yes, dry_run=dry_run, force=force, allows_downtime=allow_downtime
+            agents, observed, chosen, Consent(downtime=allow_downtime, force=force), yes=yes, dry_run=dry_run
         )
     if not chosen.transfers:
         common.print_lines(["No volume has to move."])
@@ -228,9 +229,9 @@ def resume(inventory: common.InventoryOption = None) -> None:
     After an interrupted `kubeforge restore`, also restore the volumes that the cluster lacks.
     """
     agents = _open(inventory, needs_backups=False)
-    with volume_actions.working(agents, "resume"), contextlib.closing(common.create_reporter()) as view:
-        unreachable = transfer.Runner(agents, view).release_leftovers()
-        volume_recovery.resume(agents.inventory, agents.state, view, common.now)
+    with volume_actions.working(agents, "resume"), execution.context(agents.state) as context:
+        unreachable = transfer.Runner(agents, context.reporter).release_leftovers()
+        volume_recovery.resume(context, agents.inventory, common.now)
     exception = (
         f", except perhaps on {', '.join(unreachable)}, which cannot be inspected" if unreachable else ""
     )
@@ -263,7 +264,9 @@ def forget(
             common.print_lines([f"delete {len(catalog.of(volume))} copies{owner} ({volume}, which {status})"])
         if not yes and not output.confirm("Delete them? This cannot be undone."):
             common.exit_declined("nothing was deleted")
-        copies.delete(agents, volumes)
+        execution.perform(
+            agents.inventory, agents.state, None, Action("volumes", lambda _: copies.delete(agents, volumes))
+        )
     common.print_lines(["The copies were deleted."])
 
 
@@ -286,7 +289,9 @@ def take_over(yes: Yes = False, inventory: common.InventoryOption = None) -> Non
         )
         if not yes and not output.confirm("Is that cluster gone for good?"):
             common.exit_declined("nothing was changed")
-        copies.take_over(agents)
+        execution.perform(
+            agents.inventory, agents.state, None, Action("volumes", lambda _: copies.take_over(agents))
+        )
     common.print_lines(["The copies belong to this cluster. To add new ones, run: kubeforge volumes backup"])
 
 

@@ -10,9 +10,9 @@ from typing import Annotated
 import typer
 
 from kubeforge import errors, progress
-from kubeforge.change.consent import Consent
+from kubeforge.change.step import Context
 from kubeforge.cli import common, inventories, output, signals
-from kubeforge.commands import pipeline
+from kubeforge.consent import Consent
 from kubeforge.inventory import load, model
 from kubeforge.state import local as states
 from kubeforge.watch import loop, unit
@@ -50,10 +50,10 @@ def _print_line(text: str) -> None:
 
 
 @contextlib.contextmanager
-def _pipeline_context(inventory: model.Inventory, state: states.ClusterState) -> Iterator[pipeline.Context]:
+def _pipeline_context(inventory: model.Inventory, state: states.ClusterState) -> Iterator[Context]:
     common.offer_pulumi_install(inventory)
     with common.working(inventory, state, "watch") as active_session:
-        yield pipeline.Context(
+        yield Context(
             state=state,
             reporter=progress.PlainReporter(sys.stdout),
             now=common.now(),

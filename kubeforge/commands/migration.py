@@ -12,9 +12,12 @@ import msgspec
 
 from kubeforge import errors
 from kubeforge.backups import datastore
-from kubeforge.commands import control_plane_replacement, pipeline, preparation
-from kubeforge.commands.decisions import decision, observation
-from kubeforge.commands.decisions.model import Plan
+from kubeforge.change import executor
+from kubeforge.change.plan import Plan
+from kubeforge.change.step import Action, Context, Results
+from kubeforge.commands import control_plane_replacement, decision, observation, up
+from kubeforge.commands.results import Machines
+from kubeforge.commands.steps.preflight import Findings, Postponed, Preflight
 from kubeforge.inventory import model
 from kubeforge.migrations import interface, kinds, record, schedule
 from kubeforge.pki import issuing as pki
@@ -24,67 +27,79 @@ from kubeforge.state import local as states
 from kubeforge.workloads import recovery
 
 
+class FollowUps(msgspec.Struct, frozen=True):
+    """What the administrator has to do after a migration."""
+
+    lines: tuple[str, ...] = ()
+
+
 def run(
-    context: pipeline.Context,
+    context: Context,
     inventory: model.Inventory,
     load: Callable[[], model.Inventory],
-    stages: tuple[pipeline.Stage, ...] = pipeline.STAGES,
+    steps: up.Steps = up.STEPS,
     *,
     packages: bool = False,
-) -> pipeline.Outcome:
-    """Run `stages`, after any migration that is unfinished or due. `load` rereads the inventory.
+) -> Results:
+    """Run `steps`, after any migration that is unfinished or due. `load` rereads the inventory.
 
-    Raises: errors.KubeforgeError, as `pipeline.run` does.
+    Raises: errors.KubeforgeError, as `up.run` does.
     """
     follow_ups: list[str] = []
-    deciding = msgspec.structs.replace(context, may_migrate=True)
-    start = pipeline.begin(context, inventory, stages)
-    inventory = start.inventory
     try:
         if record.read(context.state):
             # Each step observes the machines itself, with the values that they have by then.
-            request = preparation.request_for(deciding, start)
+            checked = steps if any(isinstance(step, Preflight) for step in steps) else (Preflight(), *steps)
+            request = up.begin(context, inventory, checked, may_migrate=True).results[observation.Request]
             observed = observation.observe_records(inventory, context.state, request)
-            plan = preparation.confirm(context, decision.decide(inventory, observed, request), inventory)
-            _run_steps(context, inventory, plan, follow_ups)
-        outcome = control_plane_replacement.run(deciding, inventory, load, stages, packages=packages)
-        if outcome.plan and outcome.plan.migration:
-            inventory = _prepare(context, inventory, load, outcome.plan)
-            _run_steps(context, inventory, outcome.plan, follow_ups)
-            outcome = control_plane_replacement.run(context, inventory, load, stages, packages=packages)
+            _run_steps(
+                context,
+                inventory,
+                executor.confirm(context, decision.decide(inventory, observed)),
+                follow_ups,
+            )
+        results = control_plane_replacement.run(
+            context, inventory, load, steps, packages=packages, may_migrate=True
+        )
+        if postponed := results.find(Postponed):
+            inventory = _prepare(context, inventory, load, postponed.plan)
+            _run_steps(context, inventory, postponed.plan, follow_ups)
+            results = control_plane_replacement.run(context, inventory, load, steps, packages=packages)
     except BaseException:
         # Their changes are finished, so no later run would report these.
         for line in follow_ups:
             context.reporter.note(line)
         raise
-    return msgspec.structs.replace(outcome, follow_ups=tuple(follow_ups))
+    results.add(FollowUps(tuple(follow_ups)))
+    return results
+
+
+def _steps_of(plan: Plan) -> tuple[schedule.ScheduledStep, ...]:
+    return (plan.find(Findings) or Findings()).migration
 
 
 def _prepare(
-    context: pipeline.Context,
+    context: Context,
     inventory: model.Inventory,
     load: Callable[[], model.Inventory],
     plan: Plan,
 ) -> model.Inventory:
     """Bring the cluster up to date with everything else, and back it up. Return the reread inventory."""
-    changes = plan.migration[0].changes
+    changes = _steps_of(plan)[0].changes
     for change in changes:
         context.reporter.note(f"Changing {change}, after the rest of the inventory")
-    for item in plan.cluster:
-        if item.kind == "risk":
-            context.reporter.note(f"warning: {item.text}")
-    outcome = control_plane_replacement.run(
+    context.warn(*(item.text for item in plan.cluster if item.kind == "risk"))
+    results = control_plane_replacement.run(
         context,
         schedule.with_old_values(inventory, changes),
         lambda: schedule.with_old_values(load(), changes),
-        pipeline.STAGES,
     )
-    _back_up(context, outcome.inventory, "before")
+    _back_up(context, results[Machines].inventory, "before")
     # Replacing a cloud's control plane changes its machines.
     return load() if inventory.cloud_provider not in ("", "metal") else inventory
 
 
-def _back_up(context: pipeline.Context, inventory: model.Inventory, when: str) -> None:
+def _back_up(context: Context, inventory: model.Inventory, when: str) -> None:
     """Save a backup from `when` the change. `inventory` has connection details."""
     directory = states.make_dir(context.state.backups_dir)
     backup = directory / f"{when}-migration-{datetime.datetime.now(datetime.UTC):%Y%m%d-%H%M%S}.db"
@@ -96,19 +111,18 @@ def _back_up(context: pipeline.Context, inventory: model.Inventory, when: str) -
 
 
 def _run_steps(
-    context: pipeline.Context,
+    context: Context,
     wanted: model.Inventory,
     plan: Plan,
     follow_ups: list[str],
 ) -> None:
     """Run the steps. When a change is finished, add what the administrator has to do to `follow_ups`."""
-    steps, doomed = plan.migration, (item.uid for item in plan.effects.workloads if item.outcome == "down")
+    steps, doomed = _steps_of(plan), (item.uid for item in plan.effects.workloads if item.outcome == "down")
     downtime = recovery.Downtime(context.reporter.note, doomed) if context.consent.downtime else None
 
     def save(progress: record.Record | None) -> None:
         record.write(context.state, progress)
-        if context.held:
-            context.held.publish(wanted.settings.name, new=False)
+        context.publish(wanted)
 
     def back_up(scheduled: schedule.ScheduledStep, when: str) -> None:
         _back_up(context, provisioning.with_connections(scheduled.inventory(wanted), context.state), when)
@@ -127,7 +141,7 @@ def _run_steps(
 
 
 def _run_step(
-    context: pipeline.Context,
+    context: Context,
     inventory: model.Inventory,
     scheduled: schedule.ScheduledStep,
     downtime: recovery.Downtime | None,
@@ -135,10 +149,10 @@ def _run_step(
     step = scheduled.step
 
     def roll_out(variant: model.Inventory) -> None:
-        pipeline.run(context, variant, pipeline.stages_up_to("builtin_objects"))
+        up.run(context, variant, up.steps_up_to("builtin_objects"))
 
     def act(name: str, action: interface.Action) -> None:
-        def run_stage(_: pipeline.Context, outcome: pipeline.Outcome) -> pipeline.Outcome:
+        def work(_: Context) -> None:
             try:
                 action(
                     interface.Run(
@@ -153,14 +167,13 @@ def _run_step(
             except ssh.Unreachable as error:
                 hint = "correct that, and run kubeforge up again"
                 raise errors.MachineError([str(error)], hint=hint) from error
-            return outcome
 
-        pipeline.run(context, inventory, (pipeline.Stage(name, run_stage, lambda _: ""),))
+        up.run(context, inventory, (Action(name, work),))
 
     pki.issue_admin_kubeconfigs(inventory, context.state, context.now)
     if step.before:
         act(step.name, step.before)
     if step.until:
-        pipeline.run(context, inventory, pipeline.stages_up_to(step.until))
+        up.run(context, inventory, up.steps_up_to(step.until))
     if step.after:
         act(step.name, step.after)

@@ -1,10 +1,12 @@
 """Lets new machines take the place of members that were lost without being removed. The CAs stay the same."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 
 from kubeforge.backups import lost_datastore
-from kubeforge.commands.context import Context, Outcome
-from kubeforge.commands.decisions.observation import Observed
+from kubeforge.change.step import Context
+from kubeforge.commands import decision
+from kubeforge.commands.observation import Observed, Request
+from kubeforge.commands.results import Provided, inventory_of
 from kubeforge.converge import playbooks as converge
 from kubeforge.inventory import clouds, members, model
 from kubeforge.membership import credentials, recognition, removal_plan
@@ -13,20 +15,19 @@ from kubeforge.state import identity, revocations
 from kubeforge.workloads import drain
 
 
-def forget_recreated(context: Context, outcome: Outcome) -> None:
+def forget_recreated(context: Context) -> None:
     """Revoke and delete the Nodes of recreated machines, which would keep the old machines' identities."""
-    for warning in credentials.revoke(outcome.inventory, context.state, outcome.recreated, force=True):
-        context.reporter.note(f"warning: {warning}")
-    drain.delete_nodes(context.state, outcome.recreated)
-    if outcome.recreated or (outcome.inventory.settings.provider != "none" and "provision" in outcome.stages):
+    inventory, names = inventory_of(context), context.results[Provided].recreated
+    context.warn(*credentials.revoke(inventory, context.state, names, force=True))
+    drain.delete_nodes(context.state, names)
+    if names or (inventory.settings.provider != "none" and "provision" in context.results[Request].names):
         clouds.clear_recreated_flags(context.state)
 
 
-def forget_nodeless(context: Context, inventory: model.Inventory, workers: Sequence[members.Member]) -> None:
+def forget_nodeless(context: Context, observed: Observed) -> None:
     """Revoke the credentials of workers whose Nodes were deleted by hand, and delete their records."""
-    if names := [member.name for member in workers]:
-        for warning in credentials.revoke(inventory, context.state, names):
-            context.reporter.note(f"warning: {warning}")
+    if names := [member.name for member in decision.membership_of(observed).already_left]:
+        context.warn(*credentials.revoke(observed.inventory, context.state, names))
         members.remove_members(context.state, names)
 
 

@@ -10,14 +10,14 @@ from collections.abc import Collection
 import msgspec
 
 from kubeforge import errors
-from kubeforge.commands import pipeline
+from kubeforge.commands import up
 from kubeforge.converge import playbooks as converge
 from kubeforge.inventory import applied, members, model
 from kubeforge.providers import provisioning
 from kubeforge.state import local as states
 
 _MAX_NAMED_EDITS = 10
-_ROLE_STAGES = ("preflight", "pki", "bundle", "etcd", "upgrade", "converge", "builtin_objects", "encryption")
+_ROLE_STEPS = ("preflight", "pki", "bundle", "etcd", "upgrade", "converge", "builtin_objects", "encryption")
 
 
 class HeldBack(msgspec.Struct, frozen=True, kw_only=True):
@@ -52,7 +52,7 @@ def hold_back(
             "the inventory that was last applied is not recorded, so pending edits cannot be named; "
             "see them with kubeforge plan"
         )
-        return HeldBack(inventory=msgspec.structs.replace(inventory, is_held_back=True), warnings=(warning,))
+        return HeldBack(inventory=inventory.derive(is_held_back=True), warnings=(warning,))
     warnings = [] if record.is_finished else ["the last kubeforge up did not finish on all machines"]
     if runs_roles and not record.is_finished:
         current_settings = applied.ALL_SETTINGS
@@ -108,9 +108,9 @@ def connect_playbooks(held_back: HeldBack, state: states.ClusterState) -> model.
     return inventory
 
 
-def role_stages(*more: str) -> tuple[pipeline.Stage, ...]:
-    """Return the stages that bring existing machines in line, and `more`. They read no add-ons or images."""
-    return tuple(stage for stage in pipeline.STAGES if stage.name in (*_ROLE_STAGES, *more))
+def role_steps(*more: str) -> up.Steps:
+    """Return the steps that bring existing machines in line, and `more`. They read no add-ons or images."""
+    return up.steps_named(*_ROLE_STEPS, *more)
 
 
 def _listed(edits: Collection[str]) -> str:

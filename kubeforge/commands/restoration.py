@@ -1,6 +1,7 @@
 """Restores the datastore from a backup, after setting up machines that are new or have moved."""
 
-from collections.abc import Collection
+import contextlib
+from collections.abc import Collection, Iterator
 
 import msgspec
 
@@ -11,8 +12,11 @@ from control_plane.lib.datastore_files import keys as at_rest
 from kubeforge import api_session, errors
 from kubeforge.backups import datastore, lost_datastore, restore_preparation, scheduled
 from kubeforge.backups.carry import plan as carry
-from kubeforge.change.consent import Consent
-from kubeforge.commands import pending_edits, pipeline, restore_report, volume_recovery
+from kubeforge.change import executor
+from kubeforge.change.step import Action, Context
+from kubeforge.commands import pending_edits, restore_report, up, volume_recovery
+from kubeforge.commands.results import Machines
+from kubeforge.consent import Consent
 from kubeforge.effects import report
 from kubeforge.health import verify
 from kubeforge.inventory import applied, members, model
@@ -98,7 +102,7 @@ def preview(
 
 
 def run(
-    context: pipeline.Context,
+    context: Context,
     wanted: model.Inventory,
     backup: restore_preparation.Contents,
     command: str,
@@ -115,69 +119,91 @@ def run(
     """
     state, view = context.state, context.reporter
     setup = _observe_setup(wanted, state)
-    for warning in setup.held_back.warnings:
-        view.note(f"warning: {warning}")
-    inventory, new_names = setup.inventory, list[str]()
+    context.warn(*setup.held_back.warnings)
+    inventory, new_names, unreachable = setup.inventory, list[str](), list[str]()
     entry = journal.Entry(kind=journal.RESTORE, subject="the restore of a backup", command=command)
     if setup.installs:
         if edits := setup.held_back.fixed_edits:
-            view.note(f"warning: setting up the machines also applies: {', '.join(edits)}")
+            context.warn(f"setting up the machines also applies: {', '.join(edits)}")
         journal.write(state, entry)
-        outcome = _install(context, inventory)
-        inventory = outcome.inventory
-        new_names = [name for name, found in outcome.facts.items() if not found.identity]
-    view.stage_started("restore")
-    unreachable = [] if setup.installs else _find_unreachable(inventory, state)
-    plan = _decide(inventory, state, backup, keys, without_unreadable, view.step)
-    if plan.obstacle and restore_report.promises_running_pods(shown):
-        raise errors.ConvergeError(
-            f"the running pods can no longer be kept, because {plan.obstacle}",
-            hint="nothing was replaced; run the command again",
+        installed = _install(context, inventory)
+        inventory, new_names = (
+            installed.inventory,
+            [name for name, it in installed.facts.items() if not it.identity],
         )
-    for line in _describe(plan, unreachable):
-        if line not in shown:
-            view.note(line)
-    if setup.migration:
-        migration_record.write(state, schedule.rewind(setup.migration, setup.target))
-        view.note(f"warning: {migration_record.describe(state)}")
-    volume_recovery.record(inventory, state)
-    journal.write(state, entry)
-    datastore.replace_data(inventory, state, backup.backup.data, plan.changes, view.step)
-    try:
-        # Restoring again would lose what is written from now on.
+
+    def restore(_: Context) -> None:
+        unreachable.extend(() if setup.installs else _find_unreachable(inventory, state))
+        plan = _decide(inventory, state, backup, keys, without_unreadable, view.step)
+        if plan.obstacle and restore_report.promises_running_pods(shown):
+            raise errors.ConvergeError(
+                f"the running pods can no longer be kept, because {plan.obstacle}",
+                hint="nothing was replaced; run the command again",
+            )
+        for line in _describe(plan, unreachable):
+            if line not in shown:
+                view.note(line)
+        if setup.migration:
+            migration_record.write(state, schedule.rewind(setup.migration, setup.target))
+            context.warn(migration_record.describe(state))
+        volume_recovery.record(inventory, state)
+        journal.write(state, entry)
+        datastore.replace_data(inventory, state, backup.backup.data, plan.changes, view.step)
+        after_the_switch.enter_context(_advising_up())
         journal.write(
             state, msgspec.structs.replace(entry, progress="the data is restored", command=journal.UP)
         )
+        _resume(context, inventory, setup, plan, unreachable)
+        if not inventory.settings.backup.volumes:
+            context.warn(*lost_volumes.restored_volume_warnings(inventory, state, new_names))
+
+    def check(_: Context) -> None:
         reachable = [machine.name for machine in inventory.machines if machine.name not in unreachable]
-        # Kubelets that have seen an empty datastore are stopping their pods, and would not start them again.
-        datastore.resume_services(
-            inventory, state, reachable, reachable if setup.installs else plan.new_nodes, view.step
-        )
-        # A backup of an older cluster lacks objects that the current machines need. Whatever else could stop
-        # pods is left to `up` and its checks, unless it is known to have been applied before.
-        is_applied = setup.held_back.is_exact or setup.installs or bool(setup.migration)
-        labels_nodes = is_applied and plan.new_nodes.isdisjoint(unreachable)
-        builtin_objects.apply(inventory, state, view.step, removes=is_applied, labels_nodes=labels_nodes)
-        _remove_leftovers(context)
-        journal.finish(state, journal.RESTORE)
-        warnings, has_copies = journal.share(state), inventory.settings.backup.volumes
-        warnings += () if has_copies else lost_volumes.restored_volume_warnings(inventory, state, new_names)
-        for warning in warnings:
-            view.note(f"warning: {warning}")
-        view.stage_started("verify")
         verify.run(inventory, state, view.step, reachable if unreachable else None)
+
+    with contextlib.ExitStack() as after_the_switch:
+        executor.perform(context, inventory, Action("restore", restore), Action("verify", check))
         volume_recovery.restore_missing_volumes(context, inventory, new_names)
-        for warning in scheduled.back_up_after_change(inventory, state, view.step) if setup.installs else ():
-            view.note(f"warning: {warning}")
+        context.warn(*(scheduled.back_up_after_change(inventory, state, view.step) if setup.installs else ()))
+    return inventory
+
+
+@contextlib.contextmanager
+def _advising_up() -> Iterator[None]:
+    """Keep errors from saying to repeat the command, which would lose what is written from now on."""
+    try:
+        yield
     except KeyboardInterrupt as error:
         raise _Interrupted("interrupted", hint=_RESTORED_HINT) from error
     except OSError as error:
         raise errors.StateError(str(error), hint=_RESTORED_HINT) from error
     except errors.KubeforgeError as error:
-        # Most hints only name a log, but some say to repeat the command.
         error.hint = f"{_RESTORED_HINT}; {error.hint}" if error.hint.startswith("see: ") else _RESTORED_HINT
         raise
-    return inventory
+
+
+def _resume(
+    context: Context,
+    inventory: model.Inventory,
+    setup: _Setup,
+    plan: carry.Plan,
+    unreachable: Collection[str],
+) -> None:
+    """Start the services on the restored data, and add the objects that they need."""
+    state, step = context.state, context.reporter.step
+    reachable = [machine.name for machine in inventory.machines if machine.name not in unreachable]
+    # Kubelets that have seen an empty datastore are stopping their pods, and would not start them again.
+    datastore.resume_services(
+        inventory, state, reachable, reachable if setup.installs else plan.new_nodes, step
+    )
+    # A backup of an older cluster lacks objects that the current machines need. Whatever else could stop
+    # pods is left to `up` and its checks, unless it is known to have been applied before.
+    is_applied = setup.held_back.is_exact or setup.installs or bool(setup.migration)
+    labels_nodes = is_applied and plan.new_nodes.isdisjoint(unreachable)
+    builtin_objects.apply(inventory, state, step, removes=is_applied, labels_nodes=labels_nodes)
+    _remove_leftovers(context)
+    journal.finish(state, journal.RESTORE)
+    context.warn(*journal.share(state))
 
 
 def _find_unreachable(inventory: model.Inventory, state: states.ClusterState) -> list[str]:
@@ -214,7 +240,7 @@ def _describe(plan: carry.Plan, unreachable: Collection[str]) -> list[str]:
     return [*restore_report.lines(plan), *(f"warning: {warning}" for warning in warnings)]
 
 
-def _remove_leftovers(context: pipeline.Context) -> None:
+def _remove_leftovers(context: Context) -> None:
     view = context.reporter
     problems = api_session.run(
         context.state,
@@ -227,17 +253,15 @@ def _remove_leftovers(context: pipeline.Context) -> None:
         )
 
 
-def _install(context: pipeline.Context, inventory: model.Inventory) -> pipeline.Outcome:
+def _install(context: Context, inventory: model.Inventory) -> Machines:
     """Set up the machines, with an empty datastore if theirs is lost. The add-ons are in the backup."""
     context = msgspec.structs.replace(context, consent=Consent(empty_datastore=True, removals=True))
-    stages = tuple(
-        stage
-        for stage in pipeline.stages_up_to("builtin_objects")
-        if stage.name not in ("prepare", "webhooks")
+    steps = tuple(
+        step for step in up.steps_up_to("builtin_objects") if step.name not in ("prepare", "webhooks")
     )
-    outcome = pipeline.run(context, inventory, stages)
-    applied.amend(context.state, outcome.inventory)
-    return outcome
+    machines = up.run(context, inventory, steps)[Machines]
+    applied.amend(context.state, machines.inventory)
+    return machines
 
 
 def _with_running_networks(

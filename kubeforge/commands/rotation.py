@@ -12,9 +12,13 @@ from cryptography import x509
 
 from control_plane.client import rest
 from control_plane.lib.tls import certificates
-from kubeforge import api_session, errors, progress, waiting
+from kubeforge import api_session, errors, progress
 from kubeforge.backups import key_checks, scheduled
-from kubeforge.commands import pending_edits, pipeline
+from kubeforge.change import executor
+from kubeforge.change import plan as plans
+from kubeforge.change.step import Action, Context
+from kubeforge.commands import pending_edits, up
+from kubeforge.commands.steps.upgrade import NewRelease
 from kubeforge.converge import backups
 from kubeforge.inventory import applied, members, model
 from kubeforge.membership import removal_plan
@@ -98,7 +102,7 @@ def plan(
     return planned
 
 
-def run(context: pipeline.Context, planned: Plan) -> list[str]:
+def run(context: Context, planned: Plan) -> list[str]:
     """Carry out a rotation, and return notes for the administrator.
 
     Raises: errors.KubeforgeError.
@@ -124,7 +128,7 @@ def run(context: pipeline.Context, planned: Plan) -> list[str]:
     view.note("3 of 3: removing the old keys")
     for rotation in rotations:
         rotation.remove_old_key()
-    pipeline.run(context, inventory, pending_edits.role_stages("verify"))
+    up.run(context, inventory, pending_edits.role_steps("verify"))
     _distrust_removed_cas(inventory, state, rotations)
     messages += (f"warning: {text}" for text in scheduled.back_up_after_change(inventory, state, view.step))
     applied.amend(state, inventory)
@@ -159,18 +163,19 @@ def _has_expired_certificates(state: states.ClusterState, now: datetime.datetime
     )
 
 
-def _check_machines(context: pipeline.Context, inventory: model.Inventory) -> None:
+def _check_machines(context: Context, inventory: model.Inventory) -> None:
     """Run the checks of `up` before any key is created, and refuse to upgrade the cluster on the way."""
-    if pending_upgrade := pipeline.run(context, inventory, pending_edits.role_stages()[:1]).upgrade:
+    plan = up.run(context, inventory, pending_edits.role_steps(), until="preflight").find(plans.Plan)
+    if release := plan and plan.find(NewRelease):
         raise errors.StateError(
-            f"the upgrade to {pending_upgrade.to} is pending, and a rotation would apply it",
+            f"the upgrade to {release.pending.to} is pending, and a rotation would apply it",
             hint="nothing was changed; run kubeforge up first, or use the release that the machines run",
         )
 
 
 def _roll_out_new_keys(
     target: str,
-    context: pipeline.Context,
+    context: Context,
     inventory: model.Inventory,
     rotations: Sequence[rings.Rotation],
     supplied_ca: certificates.CertificateAuthority | None,
@@ -190,13 +195,16 @@ def _roll_out_new_keys(
                 [f"a rotation of {target} to a different CA is already in progress"],
                 hint=f"finish that first: kubeforge rotate {target}",
             )
-    pipeline.run(context, inventory, pending_edits.role_stages())
+    up.run(context, inventory, pending_edits.role_steps())
     if inactive_rotations := [rotation for rotation in rotations if not rotation.is_new_key_active()]:
         view.note("2 of 3: switching to the new keys")
         for rotation in inactive_rotations:
             rotation.activate_new_key()
-        pipeline.run(context, inventory, pending_edits.role_stages())
-    return _renew_dependents(inventory, context.state, rotations, view)
+        up.run(context, inventory, pending_edits.role_steps())
+    messages: list[str] = []
+    renewals = (_renew_dependents(inventory, context.state, rotation, view) for rotation in rotations)
+    executor.perform(context, inventory, Action("renew", lambda _: messages.extend(renewals)))
+    return messages
 
 
 def _build_rotations(
@@ -234,22 +242,9 @@ def _build_rotations(
 
 
 def _renew_dependents(
-    inventory: model.Inventory,
-    state: states.ClusterState,
-    rotations: Sequence[rings.Rotation],
-    view: progress.Reporter,
-) -> list[str]:
-    """Renew everything that depends on the old keys, and return notes for the administrator."""
-    start_time = waiting.now()
-    view.stage_started("renew")
-    messages = [_renew_dependents_of_rotation(inventory, state, rotation, view) for rotation in rotations]
-    view.stage_ended("renew", waiting.now() - start_time, "")
-    return messages
-
-
-def _renew_dependents_of_rotation(
     inventory: model.Inventory, state: states.ClusterState, rotation: rings.Rotation, view: progress.Reporter
 ) -> str:
+    """Renew everything that depends on an old key, and return a note for the administrator."""
     if isinstance(rotation, rings.CaRotation):
         if rotation.ca_name == "ca":
             credential_renewal.renew_kubelet_certificates(

@@ -1,14 +1,16 @@
 """The parts of `up`, `plan` and `down` that bring the bundled system packages, and remove them again."""
 
-import functools
 import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
 
 from kubeforge import errors, fan_out
+from kubeforge.change.step import Context
 from kubeforge.commands import limited_runs
-from kubeforge.commands.context import Context, Outcome
+from kubeforge.commands.observation import Request
+from kubeforge.commands.results import Machines
 from kubeforge.inventory import model
 from kubeforge.preflight import facts
+from kubeforge.rollout.software import Changes
 from kubeforge.software.base_tree import locks as base_trees
 from kubeforge.software.base_tree import machines
 from kubeforge.software.bundle import cpython
@@ -22,27 +24,27 @@ _MACHINES_AT_ONCE = 16
 
 def _on_machines(action: Callable[[model.Machine], object], selected: Sequence[model.Machine]) -> None:
     outcomes = fan_out.outcomes(action, selected, expected=ssh.Unreachable, limit=_MACHINES_AT_ONCE)
-    if failures := [outcome.error for outcome in outcomes if outcome.error]:
+    if failures := [seen.error for seen in outcomes if seen.error]:
         raise errors.MachineError([str(error) for error in failures], hint=failures[0].hint)
 
 
-def _in_scope(context: Context, outcome: Outcome) -> Iterator[tuple[model.Machine, facts.Facts]]:
-    for machine in outcome.inventory.machines:
-        if machine.name in outcome.facts and context.scope.includes_machine(machine.name):
-            yield machine, outcome.facts[machine.name]
+def _in_scope(context: Context, seen: Machines) -> Iterator[tuple[model.Machine, facts.Facts]]:
+    for machine in seen.inventory.machines:
+        if machine.name in seen.facts and context.scope.includes_machine(machine.name):
+            yield machine, seen.facts[machine.name]
 
 
-def install(context: Context, outcome: Outcome) -> None:
+def install(context: Context) -> None:
     """Send the chosen trees to the machines that lack them. No service uses them yet."""
-    locks, one_at_a_time = outcome.software.base_trees, threading.Lock()
+    seen, locks = context.results[Machines], context.results[Changes].base_trees
+    one_at_a_time = threading.Lock()
 
     def get_tree(lock: base_trees.Lock) -> base_trees.Tree:
         with one_at_a_time:
-            report = functools.partial(context.reporter.step, "")
-            return base_trees.kept_tree(outcome.inventory, context.state, lock, report)
+            return base_trees.kept_tree(seen.inventory, context.state, lock, context.report)
 
     def ensure(machine: model.Machine) -> None:
-        lock = locks[outcome.facts[machine.name].arch]
+        lock = locks[seen.facts[machine.name].arch]
         context.reporter.step(machine.name, "installing the bundled system packages")
         machines.ensure(machine, context.state.known_hosts, lock.location, lambda: get_tree(lock))
 
@@ -53,33 +55,36 @@ def install(context: Context, outcome: Outcome) -> None:
         # A newer build waits for `finish`, so that a plain `up` returns to the previous one if it fails.
         if first_locks := {name: lock for name, lock in locks.items() if name not in current}:
             base_trees.write_locks(context.state, first_locks)
-        selected = [machine for machine, _ in _in_scope(context, outcome)]
+        selected = [machine for machine, _ in _in_scope(context, seen)]
         fingerprint = identity.cluster_fingerprint(context.state)
-        if limited_runs.opens_firewalls(context.scope, outcome.facts, fingerprint):
-            selected = list(outcome.inventory.machines)  # The firewall's unit names the tree.
-        _on_machines(ensure, [machine for machine in selected if outcome.facts[machine.name].uses_base_tree])
+        if limited_runs.opens_firewalls(context.scope, seen.facts, fingerprint):
+            selected = list(seen.inventory.machines)  # The firewall's unit names the tree.
+        _on_machines(ensure, [machine for machine in selected if seen.facts[machine.name].uses_base_tree])
 
 
-def finish(context: Context, outcome: Outcome) -> None:
+def finish(context: Context) -> None:
     """Lock the trees and the Python of a verified cluster, and remove the trees that it no longer uses."""
+    seen, software, steps = (
+        context.results[Machines],
+        context.results[Changes],
+        context.results[Request].names,
+    )
 
     def prune(machine: model.Machine) -> None:
-        found = outcome.facts[machine.name]
-        location = outcome.software.base_trees[found.arch].location if found.uses_base_tree else ""
+        found = seen.facts[machine.name]
+        location = software.base_trees[found.arch].location if found.uses_base_tree else ""
         machines.prune(machine, context.state.known_hosts, location)
 
-    if not {"converge", "upgrade"}.isdisjoint(outcome.stages) and cpython.write_locks(
-        context.state, outcome.software.pythons
-    ):
+    if not {"converge", "upgrade"}.isdisjoint(steps) and cpython.write_locks(context.state, software.pythons):
         context.state.publish()
-    if "converge" in outcome.stages:
-        locks, current = outcome.software.base_trees, base_trees.read_locks(context.state)
+    if "converge" in steps:
+        locks, current = software.base_trees, base_trees.read_locks(context.state)
         if (wanted := locks if context.scope.limit is None else current | locks) != current:
             base_trees.write_locks(context.state, wanted, keeps_others=False)
             context.state.publish()
         _on_machines(
             prune,
-            [machine for machine, found in _in_scope(context, outcome) if found.provides.has_base_trees],
+            [machine for machine, found in _in_scope(context, seen) if found.provides.has_base_trees],
         )
 
 

@@ -6,8 +6,9 @@ The journal keeps this work until it is done, for `status`, and for `up` or `vol
 import datetime
 from collections.abc import Callable, Collection
 
-from kubeforge import errors, progress
-from kubeforge.commands.context import Context
+from kubeforge import errors
+from kubeforge.change import executor
+from kubeforge.change.step import Action, Context
 from kubeforge.inventory import model
 from kubeforge.membership import lost_volumes
 from kubeforge.state import journal
@@ -42,42 +43,38 @@ def restore_missing_volumes(
         return
     view = context.reporter
     try:
-        resume(inventory, context.state, view, lambda: context.now)
+        resume(context, inventory, lambda: context.now)
     except errors.KubeforgeError as error:
         view.note(f"warning: volumes may lack their data: {error.message}; {_HINT}")
     for warning in lost_volumes.restored_volume_warnings(inventory, context.state, new_machines):
         view.note(f"warning: {warning}")
 
 
-def resume(
-    inventory: model.Inventory,
-    state: states.ClusterState,
-    view: progress.Reporter,
-    now: Callable[[], datetime.datetime],
-) -> None:
+def resume(context: Context, inventory: model.Inventory, now: Callable[[], datetime.datetime]) -> None:
     """Do the recorded work, if any. The caller holds the cluster's lock.
 
     Raises: errors.KubeforgeError, after which the work stays recorded.
     """
-    if not journal.entries(state, journal.MISSING_VOLUMES):
+    if not journal.entries(context.state, journal.MISSING_VOLUMES):
         return
     if inventory.settings.backup.volumes:
-        view.stage_started("volumes")
-        agents = agent_calls.Agents(inventory, state)
-        runner = transfer.Runner(agents, view)
-        runner.settle()
-        observed, members = observation.observe(agents), [machine.name for machine in inventory.cluster]
-        catalog = copies.read_catalog(agents, imports_keys=True)
-        if catalog.has_foreign_keys:
-            view.note(f"warning: {_FOREIGN_COPIES}")
-        missing, advice = selection.after_cluster_restore(observed, catalog, members)
-        for warning in (*catalog.warnings, *advice):
-            view.note(f"warning: {warning}")
-        for line in planning.describe(missing.transfers, observed, now()):
-            view.note(line)
-        runner.run_all(missing.transfers, now)
-        if missing.problems:
-            raise errors.ConvergeError("\n".join(missing.problems), hint=_HINT)
-    journal.finish(state, journal.MISSING_VOLUMES)
-    for warning in journal.share(state):
-        view.note(f"warning: {warning}")
+        executor.perform(context, inventory, Action("volumes", lambda _: _restore(context, inventory, now)))
+    journal.finish(context.state, journal.MISSING_VOLUMES)
+    context.warn(*journal.share(context.state))
+
+
+def _restore(context: Context, inventory: model.Inventory, now: Callable[[], datetime.datetime]) -> None:
+    agents = agent_calls.Agents(inventory, context.state)
+    runner = transfer.Runner(agents, context.reporter)
+    runner.settle()
+    observed, members = observation.observe(agents), [machine.name for machine in inventory.cluster]
+    catalog = copies.read_catalog(agents, imports_keys=True)
+    if catalog.has_foreign_keys:
+        context.warn(_FOREIGN_COPIES)
+    missing, advice = selection.after_cluster_restore(observed, catalog, members)
+    context.warn(*catalog.warnings, *advice)
+    for line in planning.describe(missing.transfers, observed, now()):
+        context.reporter.note(line)
+    runner.run_all(missing.transfers, now)
+    if missing.problems:
+        raise errors.ConvergeError("\n".join(missing.problems), hint=_HINT)

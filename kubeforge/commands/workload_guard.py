@@ -3,7 +3,7 @@
 import functools
 from collections.abc import Callable, Collection
 
-from kubeforge.commands.context import Context
+from kubeforge.change.step import Context
 from kubeforge.effects import assessment, guard
 from kubeforge.effects.model import Disruption, Effects
 from kubeforge.inventory import model

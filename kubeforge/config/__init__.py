@@ -1,1 +1,4 @@
-"""Typed cluster settings. `schema` defines them, and `decode` parses them strictly."""
+"""Typed cluster settings. `schema` defines them, and `decode` parses them strictly.
+
+Uses: state.
+"""

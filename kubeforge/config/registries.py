@@ -1,4 +1,4 @@
-"""The `registries` setting: mirrors, credentials and TLS for each image registry."""
+"""The `registries` setting: each registry's credentials and TLS, and the order in which mirrors are tried."""
 
 import re
 from collections.abc import Iterator, Mapping

@@ -1,4 +1,4 @@
-"""Generates Ansible's inventory and variables: the contract with the playbooks and roles."""
+"""Generates Ansible's inventory and variables, such as each Node's name: the contract with the roles."""
 
 import json
 import shlex
@@ -305,7 +305,9 @@ def gateway_variables(inventory: model.Inventory, state: states.ClusterState) ->
             "mode": "load-balancer" if inventory.has_service_addresses else "nodes",
             "http_port": settings.http_port,
             "https_port": settings.https_port,
-            **({"previous_ports": list(ports)} if (ports := inventory.previous_gateway_ports) else {}),
+            **(
+                {"previous_ports": list(ports)} if (ports := inventory.derived.previous_gateway_ports) else {}
+            ),
             "timeout": int(settings.timeout.total_seconds()),
             "max_connections": settings.max_connections,
             "max_header_kib": settings.max_header_kib,

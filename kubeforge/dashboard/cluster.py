@@ -19,7 +19,7 @@ from control_plane.services.cluster_autoscaler import messages
 from kubeforge import api_session, errors, terminal, vault_values, waiting
 from kubeforge.backups import health as backup_health
 from kubeforge.backups import record
-from kubeforge.commands.plan import preview as plan
+from kubeforge.commands import plan
 from kubeforge.dashboard import alerts, pending, rows
 from kubeforge.inventory import members, model
 from kubeforge.membership import removal_plan
@@ -269,7 +269,7 @@ class Cluster:
         except errors.KubeforgeError as error:
             self._set_plan_status(Comparison(time=time.time(), error=error.message))
             return
-        plans = [(machine.name, machine.items) for machine in result.machines] + [("", result.cluster)]
+        plans = [*result.plan.machines, ("", result.plan.cluster)]
         items = tuple(
             {"machine": name, "kind": item.kind, "text": item.text, "diff": item.diff}
             for name, changes in plans

@@ -9,6 +9,7 @@ import msgspec
 
 from kubeforge import data_loss
 from kubeforge.config import node_storage
+from kubeforge.consent import NO_CONSENT, Consent
 from kubeforge.converge import playbooks as converge
 from kubeforge.destruction import backups, holdings, losses
 from kubeforge.destruction.losses import Departure
@@ -84,8 +85,7 @@ def clear(
     state: states.ClusterState,
     departures: Sequence[Departure],
     progress: interface.Progress,
-    *,
-    allows_data_loss: bool,
+    consent: Consent,
 ) -> Clearance:
     """Look at the machines once more, just before they go, because volumes can appear during a drain.
 
@@ -95,7 +95,7 @@ def clear(
     """
 
     def require_consent(found: Sequence[DataLoss]) -> None:
-        if not allows_data_loss:
+        if not consent.data_loss:
             guard.refuse_losses(found, f"add {data_loss.FLAG}", outcome="no data was destroyed")
 
     verdict = assess(inventory, state, departures)
@@ -180,8 +180,7 @@ def ensure(
     state: states.ClusterState,
     provider: interface.Provider,
     progress: interface.Progress,
-    *,
-    allows_data_loss: bool = False,
+    consent: Consent = NO_CONSENT,
 ) -> tuple[interface.Machine, ...]:
     """Create or start the inventory's machines, which can mean that the provider recreates some.
 
@@ -190,9 +189,7 @@ def ensure(
     specs = provisioning.machine_specs(inventory)
     # A cloud's preview takes as long as its update.
     changes = provider.preview(specs, progress) if _may_have_local_data(inventory, state) else ()
-    clear(
-        inventory, state, recreations(inventory, state, changes), progress, allows_data_loss=allows_data_loss
-    )
+    clear(inventory, state, recreations(inventory, state, changes), progress, consent)
     return cast(interface.Destroyer, provider).ensure(specs, progress)
 
 

@@ -1,6 +1,6 @@
 """What a change disrupts, and its effects on workloads. No I/O."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Literal
 
 import msgspec
@@ -58,6 +58,28 @@ class Disruption(msgspec.Struct, kw_only=True):
     resumes: bool = False
     """Whether a migration is half done, so that webhooks may be unreachable, and newer pods are spared."""
     notes: list[str] = []
+
+    @classmethod
+    def of_removals(cls, names: Iterable[str]) -> Disruption:
+        return cls(removed={name: f"{name} is removed" for name in names})
+
+    @classmethod
+    def of_drains(cls, names: Iterable[str], purpose: str) -> Disruption:
+        return cls(drained={name: f"{name} is drained, because {purpose}" for name in names})
+
+    @classmethod
+    def combined(cls, parts: Iterable[Disruption]) -> Disruption:
+        """An object that one part deletes and another applies, as after a rename, is not lost."""
+        whole = cls()
+        for part in parts:
+            for name, value in msgspec.structs.asdict(part).items():
+                if (old := getattr(whole, name)) is not None and value is not None:
+                    value = old + value if isinstance(value, list) else old | value
+                setattr(whole, name, old if value is None else value)
+        for ref in whole.reconfigured & whole.deleted.keys():
+            if ref.kind != "PersistentVolumeClaim":
+                del whole.deleted[ref]
+        return whole
 
     @property
     def concerns_pods(self) -> bool:

@@ -110,6 +110,17 @@ def run(
         )
 
 
+def wait_for_nodes(inventory: model.Inventory, state: states.ClusterState, progress: Progress) -> Result:
+    """Run only the first check of `run`. Raises: errors.VerifyError."""
+    nodes = api_session.run(
+        state,
+        lambda api: _wait_for_ready_nodes(api, inventory, progress),
+        doing="verification",
+        patience=api_session.Patience.LONG,
+    )
+    return Result(nodes=nodes, checks=("the nodes are Ready, and nothing else has changed",))
+
+
 async def _verify_cluster(
     api: rest.Client,
     inventory: model.Inventory,

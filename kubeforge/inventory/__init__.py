@@ -1,1 +1,4 @@
-"""The inventory: an Ansible YAML file as frozen values (`model`), read (`load`) and checked (`validate`)."""
+"""The inventory: an Ansible YAML file as frozen values (`model`), read (`load`) and checked (`validate`).
+
+Uses: config, state.
+"""

@@ -36,7 +36,7 @@ def _may_lead_to_api_server(inventory: model.Inventory, api: api_endpoint.ApiSet
 
 def api_server_binds_own_address(inventory: model.Inventory, machine: model.Machine) -> bool:
     """Return whether HAProxy may have the API server's port on another address of this machine."""
-    migration = inventory.migration
+    migration = inventory.derived.migration
     # A HAProxy that is no longer needed stops only at the end of the rollout.
     had_haproxy = (
         migration is not None
@@ -50,13 +50,13 @@ def api_server_binds_own_address(inventory: model.Inventory, machine: model.Mach
 def clients_bypass_load_balancers(inventory: model.Inventory) -> bool:
     """Return whether clients outside the cluster connect to the API servers' own port."""
     return not inventory.load_balancer or (
-        inventory.is_api_moving and any(api.vip is None for api in inventory.api_endpoints)
+        inventory.derived.is_api_moving and any(api.vip is None for api in inventory.api_endpoints)
     )
 
 
 def migration_variables(inventory: model.Inventory, machine: model.Machine) -> dict[str, Any]:
     """Return a machine's Ansible variables that exist only while the address changes."""
-    if not inventory.migration or inventory.migration.kind != api_endpoint.MIGRATION:
+    if not inventory.derived.migration or inventory.derived.migration.kind != api_endpoint.MIGRATION:
         return {}
     virtual_ips: dict[str, dict[str, Any]] = {}
     for api in inventory.api_endpoints:

@@ -87,20 +87,28 @@ def read(state: states.ClusterState) -> Record | None:
 
 def begin(state: states.ClusterState, inventory: model.Inventory) -> None:
     """Record that `up` has accepted an inventory, before it publishes the state and changes machines."""
-    if inventory.is_held_back:
+    if inventory.derived.is_held_back:
         return
     old, new = read(state), _describe(inventory)
-    if inventory.migration or old != msgspec.structs.replace(new, is_finished=True):
+    if inventory.derived.migration or old != msgspec.structs.replace(new, is_finished=True):
         journal.write_record(_path(state), new)
 
 
 def finish(state: states.ClusterState, inventory: model.Inventory) -> None:
     """Record that `up` has applied an inventory to all machines, which also ends any abandoned work."""
-    if inventory.is_held_back or inventory.migration or not (record := read(state)):
+    if inventory.derived.is_held_back or inventory.derived.migration or not (record := read(state)):
         return
     has_changed = journal.write_record(_path(state), msgspec.structs.replace(record, is_finished=True))
     if journal.finish(state, journal.REMOVAL, journal.RESTORE) or has_changed:
         state.publish()
+
+
+def is_applied(state: states.ClusterState, inventory: model.Inventory) -> bool:
+    """Return whether `up` has finished with these machines and settings, apart from the add-ons."""
+    old, new = read(state), _describe(inventory)
+    if old is None or not old.is_finished or old.machines != new.machines:
+        return False
+    return all(_is_in(name, ["addons"]) for name in _differing_keys(old.settings, new.settings))
 
 
 def amend(state: states.ClusterState, inventory: model.Inventory) -> None:
@@ -165,9 +173,7 @@ def hold_back(
         settings=settings,
         machines=tuple(machines),
         prefers_dns_pods=(inventory if "dns" in current_settings else record).prefers_dns_pods,
-        are_routes_checked=record.are_routes_checked,
-        is_held_back=True,
-    )
+    ).derive(are_routes_checked=record.are_routes_checked, is_held_back=True)
     result = _with_taints(result, {name: item.taints for name, item in record.machines.items()})
     if problems := problems or sorted(_problems(result) - _problems(inventory)):
         raise errors.StateError(
@@ -223,7 +229,7 @@ def _describe(inventory: model.Inventory) -> Record:
         },
         digests=_digests(inventory),
         prefers_dns_pods=inventory.prefers_dns_pods,
-        are_routes_checked=inventory.are_routes_checked,
+        are_routes_checked=inventory.derived.are_routes_checked,
     )
 
 

@@ -1,4 +1,4 @@
-"""The immutable model of machines and settings, with derived facts such as the etcd members."""
+"""The machines and settings, and what follows from them: the etcd members, the API's address, the taints."""
 
 import functools
 import ipaddress
@@ -90,6 +90,25 @@ class Migration(msgspec.Struct, frozen=True, kw_only=True):
     other: Mapping[str, str]
 
 
+class Derived(msgspec.Struct, frozen=True, kw_only=True):
+    """How the inventory that a step applies differs from what the user wrote."""
+
+    migration: Migration | None = None
+    is_api_moving: bool = False
+    """Whether `settings.api` comes from a migration, and so need not fit the machines."""
+    previous_gateway_ports: tuple[int, int] | None = None
+    """The ports to which the gateway's Service sends traffic until all gateways have the new ones."""
+    is_held_back: bool = False
+    """Whether a command other than `up` applies it, without pending edits or add-ons; see `applied`."""
+    are_routes_checked: bool = True
+    """False if it is held back, and no `up` has checked the routes and ExternalName backends so far."""
+    has_nvidia_runtime: bool | None = None
+    """Whether a node reports NVIDIA's container runtime, or None if the nodes were not inspected."""
+
+
+_NOTHING_DERIVED = Derived()
+
+
 class Inventory(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     """The cluster's settings and machines.
 
@@ -112,29 +131,27 @@ class Inventory(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     """Whether CoreDNS runs in front of cluster-dns, unless the cluster was created without it."""
     predates_dns_port: bool = False
     """Whether the cluster was created before `dns.port` existed. Only set where that matters."""
-    migration: Migration | None = None
-    is_api_moving: bool = False
-    """Whether `settings.api` comes from a migration, and so need not fit the machines."""
-    previous_gateway_ports: tuple[int, int] | None = None
-    """The ports to which the gateway's Service sends traffic until all gateways have the new ones."""
-    allows_pod_restarts: bool = False
-    """Whether a new node CIDR mask size also applies to existing nodes, which is a migration."""
-    allows_downtime: bool = False
-    """Whether a drain may evict a workload's last ready pod, after waiting for another one."""
-    is_held_back: bool = False
-    """Whether a command other than `up` applies it, without pending edits or add-ons; see `applied`."""
-    are_routes_checked: bool = True
-    """False if it is held back, and no `up` has checked the routes and ExternalName backends so far."""
-    has_nvidia_runtime: bool | None = None
-    """Whether a node reports NVIDIA's container runtime, or None if the nodes were not inspected."""
+
+    @property
+    def derived(self) -> Derived:
+        """What a command has added for one of its steps, which is nothing in the user's own inventory."""
+        return _NOTHING_DERIVED
+
+    def derive(self, **changes: Any) -> Inventory:
+        """Return the inventory with other values in `derived`."""
+        fields = {name: getattr(self, name) for name in Inventory.__struct_fields__}
+        derived = msgspec.structs.replace(self.derived, **changes)
+        return (
+            Inventory(**fields) if derived == _NOTHING_DERIVED else _StepInventory(**fields, derived=derived)
+        )
 
     def without_previous_ports(self) -> Inventory:
         machines = tuple(msgspec.structs.replace(item, previous_tunnel_port=0) for item in self.machines)
-        return msgspec.structs.replace(self, machines=machines, previous_gateway_ports=None)
+        return msgspec.structs.replace(self, machines=machines).derive(previous_gateway_ports=None)
 
     def coexisting_values(self, kind: str) -> Mapping[str, str]:
         """Return the values that have to work beside the settings during a migration of this kind."""
-        migration = self.migration
+        migration = self.derived.migration
         return migration.other if migration and migration.kind == kind and migration.phase != "remove" else {}
 
     @functools.cached_property
@@ -174,7 +191,7 @@ class Inventory(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         dedicated_machines = self.machines_in_group("load_balancer")
         if dedicated_machines:
             return dedicated_machines
-        is_shared = len(self.control_plane) > 1 or self.is_api_moving
+        is_shared = len(self.control_plane) > 1 or self.derived.is_api_moving
         return self.control_plane if is_shared and self.has_virtual_ip else ()
 
     @property
@@ -288,3 +305,7 @@ class Inventory(msgspec.Struct, frozen=True, kw_only=True, dict=True):
             return machine.taints
         is_dedicated = "control_plane" in machine.groups and "workers" not in machine.groups and self.workers
         return (CONTROL_PLANE_TAINT,) if is_dedicated else ()
+
+
+class _StepInventory(Inventory, frozen=True, kw_only=True):
+    derived: Derived

@@ -10,6 +10,7 @@ import msgspec
 import paramiko
 
 from kubeforge import errors
+from kubeforge.consent import NO_CONSENT, Consent
 from kubeforge.converge import playbooks as converge
 from kubeforge.destruction import losses
 from kubeforge.destruction import machines as destruction
@@ -91,17 +92,16 @@ def remove_machines(
     state: states.ClusterState,
     to_remove: Sequence[members.Member],
     progress: Progress,
+    consent: Consent = NO_CONSENT,
     *,
-    force: bool = False,
-    allows_data_loss: bool = False,
     rejoining: Collection[str] = (),
     timeout: float = drain.TIMEOUT_SECONDS,
     after_drain: Callable[[], None] = lambda: None,
 ) -> tuple[str, ...]:
     """Remove machines, control-plane ones one at a time, and return notes for the administrator.
 
-    `inventory` says how to reach them. `force` does not wait for evictions. Machines that KubeForge created
-    are deleted, unless they are `rejoining`. `after_drain` is the last chance to save their data.
+    `inventory` says how to reach them. A forced removal does not wait for evictions. Machines that KubeForge
+    created are deleted, unless they are `rejoining`. `after_drain` is the last chance to save their data.
 
     Raises: errors.VerifyError if etcd would lose quorum, pods are not evicted within `timeout` seconds, or
     the API does not record the revocation; data_loss.Refused.
@@ -118,7 +118,7 @@ def remove_machines(
             controllers = quorum_check.sort_unhealthy_first(
                 controllers, etcd.list_members(client, etcd_machine)
             )
-    provider = provisioning.provider(inventory, state)
+    provider, force = provisioning.provider(inventory, state), consent.force
     warnings: list[str] = []
     for group in ([other_members] if other_members else []) + [[member] for member in controllers]:
         names = [member.name for member in group]
@@ -134,10 +134,10 @@ def remove_machines(
             journal.record_removal(state, (*journal.removing(state), *names))
             if not force:
                 drain.drain_nodes(
-                    inventory,
                     state,
                     names,
                     progress,
+                    consent,
                     timeout=timeout,
                     control_plane=True,
                     nodes_return=set(names) <= set(rejoining),
@@ -148,9 +148,7 @@ def remove_machines(
             departures = [
                 losses.departure_of(inventory, item, rejoins=item.name in rejoining) for item in group
             ]
-            clearance = destruction.clear(
-                inventory, state, departures, progress, allows_data_loss=allows_data_loss
-            )
+            clearance = destruction.clear(inventory, state, departures, progress, consent)
             warnings += clearance.warnings
             if not force:  # The drain needs the kubelets, and so would a move of volumes after a refusal.
                 warnings += credentials.revoke(inventory, state, names)

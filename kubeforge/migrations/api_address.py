@@ -10,6 +10,7 @@ import msgspec
 from control_plane.client import config
 from kubeforge import api_session, errors
 from kubeforge.config import api_endpoint
+from kubeforge.consent import NO_CONSENT, Consent
 from kubeforge.converge import playbooks as converge
 from kubeforge.inventory import clouds, members, model
 from kubeforge.migrations import interface
@@ -57,7 +58,7 @@ class ApiAddress(interface.Kind):
             api_endpoint.from_values(values), extra_sans=inventory.settings.api.extra_sans
         )
         settings = msgspec.structs.replace(inventory.settings, api=api)
-        return msgspec.structs.replace(inventory, settings=settings, is_api_moving=True)
+        return msgspec.structs.replace(inventory, settings=settings).derive(is_api_moving=True)
 
     def takes_steps(
         self, change: interface.Change, inventory: model.Inventory, state: states.ClusterState
@@ -87,6 +88,7 @@ class ApiAddress(interface.Kind):
         inventory: model.Inventory,
         state: states.ClusterState,
         members: Mapping[str, facts.Facts],
+        consent: Consent = NO_CONSENT,
     ) -> Iterator[str]:
         old, new = api_endpoint.from_values(change.old), api_endpoint.from_values(change.new)
         if new.vip and new.vip != old.vip:

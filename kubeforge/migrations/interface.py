@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 import msgspec
 
 from kubeforge import progress
+from kubeforge.consent import NO_CONSENT, Consent
 from kubeforge.inventory import model
 from kubeforge.preflight import facts
 from kubeforge.state import journal
@@ -57,7 +58,7 @@ class Step(msgspec.Struct, frozen=True, kw_only=True):
     """One step: `before`, then the stages of `up` as far as `until`, if that is set, and then `after`.
 
     The stages get the old values in the phase `add`, and later the new ones. They find the other values in
-    `Inventory.migration`. An interrupted step is repeated from its start, so actions must work from what
+    `Inventory.derived`. An interrupted step is repeated from its start, so actions must work from what
     they find in the cluster. If the user goes back to the old values, the reverse change starts with:
 
     | interrupted phase | first phase of the reverse change |
@@ -110,6 +111,7 @@ class Kind(abc.ABC):
         inventory: model.Inventory,
         state: states.ClusterState,
         members: Mapping[str, facts.Facts],
+        consent: Consent = NO_CONSENT,
     ) -> Iterable[str]:
         """Return why the change cannot start. This must not change anything."""
         return ()

@@ -33,7 +33,11 @@ class MigrationNeeded(errors.MachineError):
 
 
 def find_changes(
-    inventory: model.Inventory, facts_by_name: Mapping[str, facts.Facts], state: states.ClusterState
+    inventory: model.Inventory,
+    facts_by_name: Mapping[str, facts.Facts],
+    state: states.ClusterState,
+    *,
+    resizes_nodes: bool = False,
 ) -> tuple[tuple[interface.Change, ...], Mapping[str, facts.Facts]]:
     """Compare the inventory with the installed machines, unless it is that of a migration's step.
 
@@ -47,13 +51,14 @@ def find_changes(
         ).items()
         if ownership.belongs_to_cluster(machine_facts, fingerprint)
     }
-    if inventory.migration or not members or state.adoption_file.exists():
+    if inventory.derived.migration or not members or state.adoption_file.exists():
         return (), members
-    if inventory.allows_pod_restarts:
+    kinds = KINDS | {pod_cidr.PodCidr.name: pod_cidr.PodCidr(resizes_nodes=resizes_nodes)}
+    if resizes_nodes:
         members = pod_cidr.with_ranges_of_nodes(inventory, members, state)
     changes = [
         interface.Change(kind=kind.name, old=running, new=kind.wanted(inventory))
-        for kind in KINDS.values()
+        for kind in kinds.values()
         if (running := kind.running(inventory, members)) and running != kind.wanted(inventory)
     ]
     return tuple(item for item in changes if KINDS[item.kind].takes_steps(item, inventory, state)), members

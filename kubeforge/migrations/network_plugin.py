@@ -15,6 +15,7 @@ import msgspec
 from kubeforge import errors
 from kubeforge.addons import sources
 from kubeforge.config import bgp, network_plugins
+from kubeforge.consent import NO_CONSENT, Consent
 from kubeforge.inventory import model
 from kubeforge.migrations import interface, node_by_node
 from kubeforge.migrations import network_plugin_addons as addons
@@ -103,11 +104,12 @@ class NetworkPlugin(interface.Kind):
         inventory: model.Inventory,
         state: states.ClusterState,
         members: Mapping[str, facts.Facts],
+        consent: Consent = NO_CONSENT,
     ) -> Iterable[str]:
         """Raises: errors.ConfigError if an add-on cannot be read or downloaded."""
         old, new = actions.plugins_of(change)
         listed = sources.read(inventory)
-        yield from checks.problems(old, inventory, _read_cluster(old, inventory, state), listed)
+        yield from checks.problems(old, inventory, _read_cluster(old, inventory, state), listed, consent)
         yield from checks.chained_plugin_problems(members)
         for name, member in sorted(members.items()) if new == network_plugins.BUILT_IN else ():
             if member.nftables_error and inventory.find_machine(name) in inventory.cluster:
@@ -132,7 +134,7 @@ def with_both_plugins(inventory: model.Inventory, members: Mapping[str, facts.Fa
         return inventory
     name = network_plugins.SETTING
     migration = model.Migration(kind=name, phase="move", step="switch", other={name: min(others)})
-    return msgspec.structs.replace(inventory, migration=migration)
+    return inventory.derive(migration=migration)
 
 
 def _read_cluster(old: str, inventory: model.Inventory, state: states.ClusterState) -> checks.Cluster:

@@ -21,6 +21,7 @@ from control_plane.api.resources import (
 from control_plane.client import rest
 from kubeforge.addons import cni_manifests, sources
 from kubeforge.config import network_plugins
+from kubeforge.consent import NO_CONSENT, Consent
 from kubeforge.effects import scheduler_filters
 from kubeforge.inventory import model
 from kubeforge.migrations import network_plugin_addons as addons
@@ -99,11 +100,15 @@ async def read_cluster(api: rest.Client, old: str, new_addon: sources.Addon | No
 
 
 def problems(
-    old: str, inventory: model.Inventory, cluster: Cluster, listed: Sequence[sources.Addon]
+    old: str,
+    inventory: model.Inventory,
+    cluster: Cluster,
+    listed: Sequence[sources.Addon],
+    consent: Consent = NO_CONSENT,
 ) -> Iterator[str]:
     """Yield why the cluster cannot change from `old` to this inventory, whose add-ons are `listed`."""
     yield from node_by_node.problems(cluster.nodes)
-    if not inventory.allows_downtime:
+    if not consent.downtime:
         yield from _budget_problems(cluster)
     node_names = set(map(meta.name_of, cluster.nodes))
     if unlisted := node_names - {machine.name for machine in inventory.cluster}:

@@ -16,6 +16,7 @@ from control_plane.api import meta
 from control_plane.api.meta import Object
 from control_plane.api.resources import NODES, PODS, GroupVersionResource
 from kubeforge.config import families, network_plugins
+from kubeforge.consent import NO_CONSENT, Consent
 from kubeforge.inventory import model, node_cidrs, upstream
 from kubeforge.migrations import interface, node_by_node
 from kubeforge.migrations import pod_cidr_calico as calico
@@ -32,6 +33,10 @@ from kubeforge.workloads import controllers, eviction
 
 class PodCidr(interface.Kind):
     name = "pod_cidr"
+
+    def __init__(self, *, resizes_nodes: bool = False) -> None:
+        """With `resizes_nodes`, a new mask size also applies to existing nodes."""
+        self._resizes_nodes = resizes_nodes
 
     def wanted(self, inventory: model.Inventory) -> interface.Values:
         return {
@@ -54,7 +59,7 @@ class PodCidr(interface.Kind):
             cidrs = families.parse(text)
         except ValueError:
             return None
-        resizes = inventory.allows_pod_restarts and node_cidrs.can_be_resized(settings)
+        resizes = self._resizes_nodes and node_cidrs.can_be_resized(settings)
         if cidrs.ip_versions != settings.pod_cidr.ip_versions or (cidrs == settings.pod_cidr and not resizes):
             return None
         values = self.wanted(inventory) | {ranges.CIDR: str(cidrs)}
@@ -114,6 +119,7 @@ class PodCidr(interface.Kind):
         inventory: model.Inventory,
         state: states.ClusterState,
         members: Mapping[str, facts.Facts],
+        consent: Consent = NO_CONSENT,
     ) -> Iterable[str]:
         # A change of the CNI plugin comes later.
         for plugin in sorted({found.network_plugin for found in members.values()} - {""})[:1]:

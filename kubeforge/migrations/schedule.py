@@ -37,7 +37,7 @@ class ScheduledStep(msgspec.Struct, frozen=True, kw_only=True):
         values, other = (change.old, change.new) if self.step.phase == "add" else (change.new, change.old)
         inventory = kinds.KINDS[change.kind].with_values(with_old_values(wanted, self.changes[1:]), values)
         migration = model.Migration(kind=change.kind, phase=self.step.phase, step=self.step.name, other=other)
-        return msgspec.structs.replace(inventory, migration=migration)
+        return inventory.derive(migration=migration)
 
 
 def with_old_values(inventory: model.Inventory, changes: Sequence[interface.Change]) -> model.Inventory:

@@ -15,6 +15,7 @@ from control_plane.api.resources import PODS, SERVICE_CIDRS, SERVICES
 from control_plane.client import rest
 from kubeforge import api_session
 from kubeforge.config import dns, families
+from kubeforge.consent import NO_CONSENT, Consent
 from kubeforge.inventory import model, upstream
 from kubeforge.migrations import interface, service_moves
 from kubeforge.migrations import service_checks as checks
@@ -121,6 +122,7 @@ class ServiceCidr(interface.Kind):
         inventory: model.Inventory,
         state: states.ClusterState,
         members: Mapping[str, facts.Facts],
+        consent: Consent = NO_CONSENT,
     ) -> Iterator[str]:
         old, new = families.parse(change.old[_CIDR]), families.parse(change.new[_CIDR])
         yield from cidr_overlaps.service_range_errors(inventory, members, old, new)

@@ -20,6 +20,7 @@ from control_plane.client import rest
 from kubeforge import api_session, errors, resources, waiting
 from kubeforge.api_session import FIELD_MANAGER, wait_for_api_ready
 from kubeforge.config import node_storage
+from kubeforge.consent import NO_CONSENT, Consent
 from kubeforge.inventory import model
 from kubeforge.inventory.features import network as network_features
 from kubeforge.inventory.features import table as features
@@ -67,13 +68,14 @@ def run(
     bootstrap_token: str,
     progress: Progress,
     limit: Collection[str] | None = None,
+    consent: Consent = NO_CONSENT,
 ) -> tuple[Change, ...]:
     """Apply the built-in objects, and label all nodes or those in `limit`.
 
     Raises: errors.VerifyError if the API is unavailable or rejects a request, or nodes do not join in time.
     """
     return api_session.run(
-        state, lambda api: _run_stage(api, inventory, state, bootstrap_token, progress, limit)
+        state, lambda api: _run_stage(api, inventory, state, bootstrap_token, progress, limit, consent)
     )
 
 
@@ -149,13 +151,14 @@ async def _run_stage(
     token: str,
     progress: Progress,
     limit: Collection[str] | None = None,
+    consent: Consent = NO_CONSENT,
 ) -> tuple[Change, ...]:
     progress("", "waiting for the API")
     await wait_for_api_ready(api, API_DEADLINE)
     progress("", "applying manifests")
     await creation_block.remove_leftover_block(api)
     changes = await _apply_objects(api, inventory, state, token, dry_run=False, prunes=True)
-    changes += await _label_nodes(api, inventory, progress, limit)
+    changes += await _label_nodes(api, inventory, progress, limit, consent)
     await eviction.forget_recovered(api)
     await delete_bootstrap_tokens(api)
     is_restoring = journal.entries(state, journal.RESTORE)
@@ -304,7 +307,7 @@ async def _apply_objects(
 
 def _adds_calico(inventory: model.Inventory) -> bool:
     """Return whether the cluster is about to change to Calico, with which it gets DNS pods like a new one."""
-    is_adding = inventory.migration is not None and inventory.migration.phase == "add"
+    is_adding = inventory.derived.migration is not None and inventory.derived.migration.phase == "add"
     return is_adding and network_features.coexisting_plugin(inventory) == "calico"
 
 
@@ -440,6 +443,7 @@ async def _label_nodes(
     inventory: model.Inventory,
     progress: Progress,
     only_names: Collection[str] | None = None,
+    consent: Consent = NO_CONSENT,
     *,
     evicts: bool = True,
 ) -> list[Change]:
@@ -473,7 +477,7 @@ async def _label_nodes(
             hint=f"see: kubeforge logs -u kubelet -m {next(iter(pending_machines))}",
         )
         await wait.sleep("waiting for nodes to join", state=len(pending_machines), error=error)
-    patches = await node_updates.update_with_evictions(api, inventory, postponed, progress)
+    patches = await node_updates.update_with_evictions(api, inventory, postponed, progress, consent)
     return changes + [_node_change(name, patch) for name, patch in patches.items() if patch]
 
 

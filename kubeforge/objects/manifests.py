@@ -217,10 +217,10 @@ def template_values(
 
 def _class_annotations(inventory: model.Inventory) -> dict[str, str]:
     reserved = {"kubeforge.io/reserved-ports": reserved_ports.for_listeners(inventory)}
-    http_port, https_port = inventory.previous_gateway_ports or inventory.settings.gateway.ports
+    http_port, https_port = inventory.derived.previous_gateway_ports or inventory.settings.gateway.ports
     served = msgspec.structs.replace(inventory.settings.gateway, http_port=http_port, https_port=https_port)
     annotations = served.class_annotations | reserved
-    if not inventory.are_routes_checked:
+    if not inventory.derived.are_routes_checked:
         del annotations[ingress_classes.PROTECTIONS_CHECKED]
         if served.external_names is None:
             annotations.pop(ingress_classes.EXTERNAL_NAMES, None)

@@ -15,6 +15,7 @@ from control_plane.api import meta, resources
 from control_plane.api.meta import Object
 from control_plane.client import rest
 from kubeforge.api_session import FIELD_MANAGER
+from kubeforge.consent import NO_CONSENT, Consent
 from kubeforge.inventory import model
 from kubeforge.objects import applying, node_labeling
 from kubeforge.workloads import controllers, eviction, recovery
@@ -45,6 +46,7 @@ async def update_with_evictions(
     inventory: model.Inventory,
     machines: Iterable[model.Machine],
     progress: Callable[[str, str], None],
+    consent: Consent = NO_CONSENT,
 ) -> dict[str, Object]:
     """Update one Node after another, and return the patches by name.
 
@@ -56,7 +58,7 @@ async def update_with_evictions(
         await _keep_pods_away(api, machine.name, "PreferNoSchedule")
     for machine in machines:
         await _keep_pods_away(api, machine.name, "NoSchedule")
-        await _vacate(api, inventory, machine, functools.partial(progress, machine.name))
+        await _vacate(api, inventory, machine, functools.partial(progress, machine.name), consent)
         node = await api.get(resources.NODES, machine.name)
         patches[machine.name] = await _patch(
             api, node, functools.partial(node_labeling.patch, inventory, machine)
@@ -65,13 +67,17 @@ async def update_with_evictions(
 
 
 async def _vacate(
-    api: rest.Client, inventory: model.Inventory, machine: model.Machine, report: Callable[[str], None]
+    api: rest.Client,
+    inventory: model.Inventory,
+    machine: model.Machine,
+    report: Callable[[str], None],
+    consent: Consent,
 ) -> None:
     node = await api.get(resources.NODES, machine.name)
     is_displaced = _selector(inventory, machine, node, node_labeling.patch(inventory, machine, node))
     if is_displaced is None:
         return
-    downtime = recovery.Downtime(report, is_forceful=False) if inventory.allows_downtime else None
+    downtime = recovery.Downtime(report, is_forceful=False) if consent.downtime else None
     # DaemonSet pods go last, because the others may need them to stop, as with a CSI driver.
     for selects in (
         lambda pod: is_displaced(pod) and not controllers.is_daemon(pod),

@@ -19,7 +19,7 @@ def wanted(inventory: model.Inventory, existing: Iterable[Object]) -> dict[str, 
         return configured
     current = next((item for item in existing if name_of(item) == runtimes.NVIDIA), None)
     if current is None:
-        is_wanted = inventory.has_nvidia_runtime is True
+        is_wanted = inventory.derived.has_nvidia_runtime is True
     else:
-        is_wanted = ownership.is_ours(current) and inventory.has_nvidia_runtime is not False
+        is_wanted = ownership.is_ours(current) and inventory.derived.has_nvidia_runtime is not False
     return configured | ({runtimes.NVIDIA: runtimes.RuntimeSettings()} if is_wanted else {})

@@ -1,1 +1,4 @@
-"""A cluster's keys and certificates. `desired_certificates` lists them, and `stage` issues them."""
+"""A cluster's keys and certificates. `desired_certificates` lists them, and `issuing` issues them.
+
+Uses: config, inventory, state.
+"""

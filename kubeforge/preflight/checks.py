@@ -151,7 +151,9 @@ def _errors_and_warnings(
         for text in pod_requirements.routing_problems(inventory, machine, machine_facts):
             (notes if is_working else errors).append(f"{machine.name}: {text}")
         for text in pod_requirements.search_domain_problems(inventory, machine, machine_facts):
-            (notes if inventory.is_held_back or is_adopted else errors).append(f"{machine.name}: {text}")
+            (notes if inventory.derived.is_held_back or is_adopted else errors).append(
+                f"{machine.name}: {text}"
+            )
         notes += [f"{machine.name}: {text}" for text in _system_warnings(machine_facts)]
     return errors, notes
 

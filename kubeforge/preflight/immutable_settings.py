@@ -31,7 +31,7 @@ def find_problems(inventory: model.Inventory, fact: facts.Facts) -> Iterator[str
     if plugin_error and not changes_plugin(inventory):
         yield plugin_error
     overridden_flags = {name for flags in settings.component_flags.values() for name in flags}
-    if inventory.migration and inventory.migration.kind == "service_cidr":
+    if inventory.derived.migration and inventory.derived.migration.kind == "service_cidr":
         overridden_flags |= {"service-cluster-ip-range", "cluster-dns"}
     if "cluster-dns" not in overridden_flags and _moves_dns_service(
         inventory, address := fact.flags.get("cluster-dns", "")
@@ -41,7 +41,7 @@ def find_problems(inventory: model.Inventory, fact: facts.Facts) -> Iterator[str
             f"because existing pods use it; set dns.address: {address}, or create a new cluster"
         )
     for name, running_value in _running_settings(fact, overridden_flags).items():
-        if inventory.migration and inventory.migration.kind == name:
+        if inventory.derived.migration and inventory.derived.migration.kind == name:
             continue
         if name in _NETWORKS and desired_values[name].startswith(f"{running_value},"):
             continue  # adding a second IP family is allowed
@@ -76,13 +76,16 @@ def adds_ip_family(inventory: model.Inventory, fact: facts.Facts) -> bool:
 
 def changes_plugin(inventory: model.Inventory) -> bool:
     """Return whether this is a step of a change of the CNI plugin, in which nodes may have either one."""
-    return inventory.migration is not None and inventory.migration.kind == network_plugins.SETTING
+    return (
+        inventory.derived.migration is not None
+        and inventory.derived.migration.kind == network_plugins.SETTING
+    )
 
 
 def mask_size_warnings(inventory: model.Inventory, facts_by_name: Mapping[str, facts.Facts]) -> Iterator[str]:
     """Yield a warning if existing nodes keep ranges of another size than new nodes get."""
     settings = inventory.settings
-    if inventory.migration or not node_cidrs.can_be_resized(settings):
+    if inventory.derived.migration or not node_cidrs.can_be_resized(settings):
         return
     for name, is_ipv6 in (("node_cidr_mask_size", False), ("node_cidr_mask_size_ipv6", True)):
         size = getattr(settings, name)

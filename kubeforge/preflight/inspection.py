@@ -35,18 +35,23 @@ def run(
     excluded: Mapping[str, facts.Facts | None] | None = None,
     check_first: Callable[[Mapping[str, facts.Facts]], model.Inventory | None] = lambda facts_by_name: None,
     recorded: Mapping[str, members.Member] | None = None,
+    absent: Collection[str] = (),
 ) -> dict[str, facts.Facts]:
     """Check all machines and return their facts by name. `fingerprint` identifies this cluster's machines.
 
     Machines in `excluded` will not be changed, so they are not checked. Their given facts stand in if they
     are unreachable. `check_first` gets the facts if there are some for each machine, and can return
-    another inventory to check. `recorded` are the cluster's members as of the last run.
+    another inventory to check. `recorded` are the cluster's members as of the last run. The `absent` machines
+    do not run, so they are not contacted, and have no facts in the result.
 
     Raises: errors.MachineError with one line for each error.
     """
     example_addresses.reject_example_addresses(inventory)
     excluded = excluded or {}
-    facts_by_name, unreachable_errors = gather_all_facts(inventory, known_hosts, progress)
+    present = tuple(machine for machine in inventory.machines if machine.name not in absent)
+    facts_by_name, unreachable_errors = gather_all_facts(
+        msgspec.structs.replace(inventory, machines=present), known_hosts, progress
+    )
     facts_by_name = {
         name: machine_facts for name, machine_facts in excluded.items() if machine_facts
     } | facts_by_name
@@ -58,7 +63,11 @@ def run(
     if not unreachable_errors:
         inventory = check_first(facts_by_name) or inventory
     problems = [str(error) for error in sorted(unreachable_errors, key=lambda error: error.machine)]
-    inventory = msgspec.structs.replace(inventory, predates_dns_port=fingerprint.predates_dns_port)
+    inventory = msgspec.structs.replace(
+        inventory,
+        machines=tuple(item for item in inventory.machines if item.address or item.name not in absent),
+        predates_dns_port=fingerprint.predates_dns_port,
+    )
     problems += checks.problems(inventory, checked_facts, fingerprint)
     problems += second_addresses.find_problems(inventory, facts_by_name, recorded or {})
     # Only the control plane knows the cluster's settings, also in a run that does not change it.
@@ -74,7 +83,7 @@ def run(
             else "nothing was changed; fix the machines and run the command again"
         )
         raise errors.MachineError(problems, hint=hint)
-    return {machine.name: facts_by_name[machine.name] for machine in inventory.machines}
+    return {machine.name: facts_by_name[machine.name] for machine in present}
 
 
 def cache_facts(state: states.ClusterState, facts_by_name: Mapping[str, facts.Facts]) -> None:
@@ -84,18 +93,22 @@ def cache_facts(state: states.ClusterState, facts_by_name: Mapping[str, facts.Fa
     states.write_atomic(state.ansible_dir / "facts.json", msgspec.json.encode(kept))
 
 
+def read_cached_facts(state: states.ClusterState) -> dict[str, facts.Facts]:
+    try:
+        return msgspec.json.decode(
+            (state.ansible_dir / "facts.json").read_bytes(), type=dict[str, facts.Facts]
+        )
+    except FileNotFoundError, msgspec.DecodeError:
+        return {}
+
+
 def cached_facts_outside_limit(
     inventory: model.Inventory, state: states.ClusterState, limit: Collection[str] | None
 ) -> dict[str, facts.Facts | None]:
     """Return the machines outside `limit`, with their remembered facts."""
     if limit is None:
         return {}
-    try:
-        cached_facts = msgspec.json.decode(
-            (state.ansible_dir / "facts.json").read_bytes(), type=dict[str, facts.Facts]
-        )
-    except FileNotFoundError, msgspec.DecodeError:
-        cached_facts = {}
+    cached_facts = read_cached_facts(state)
     return {
         machine.name: cached_facts.get(machine.name)
         for machine in inventory.machines

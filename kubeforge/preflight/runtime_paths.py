@@ -3,8 +3,6 @@
 from collections.abc import Iterator, Mapping
 from pathlib import PurePosixPath
 
-import msgspec
-
 from kubeforge.config import runtimes
 from kubeforge.inventory import model
 from kubeforge.preflight import facts
@@ -79,4 +77,4 @@ def with_detected_runtimes(
 ) -> model.Inventory:
     """Return the inventory with whether a node has NVIDIA's runtime."""
     is_found = any(facts_by_name[machine.name].has_nvidia_runtime for machine in inventory.cluster)
-    return msgspec.structs.replace(inventory, has_nvidia_runtime=is_found)
+    return inventory.derive(has_nvidia_runtime=is_found)

@@ -1,4 +1,7 @@
-"""Creates machines as local containers, libvirt VMs or cloud instances; see `interface`."""
+"""Creates machines as local containers, libvirt VMs or cloud instances; see `interface`.
+
+Uses: config, inventory, pulumi, software, ssh, state.
+"""
 
 from kubeforge.config import providers
 from kubeforge.providers import interface

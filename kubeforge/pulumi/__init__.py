@@ -2,6 +2,8 @@
 
 They create the machines, network and load balancer, and output what `kubeforge up` needs. Each requires its
 cloud's package, a KubeForge extra that is imported on first use.
+
+Uses: config, inventory.
 """
 
 import importlib

@@ -16,6 +16,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 from pathlib import Path
 
 from kubeforge import errors, fan_out
+from kubeforge.consent import NO_CONSENT, Consent
 from kubeforge.converge import ansible, programs, records, rendered_calls, role_inputs, selection
 from kubeforge.converge import playbooks as converge
 from kubeforge.inventory import connection, model
@@ -50,6 +51,7 @@ def run(
     opens_firewalls: bool = False,
     drains: Collection[str] = (),
     check_drain: Callable[[Collection[str]], None] = lambda names: None,
+    consent: Consent = NO_CONSENT,
 ) -> converge.Result:
     """Converge the machines that need it.
 
@@ -64,7 +66,7 @@ def run(
         converge.write_ansible_inventory(inventory, state, bundle_of), state.root
     )
     config_rollout = _Rollout(inventory, state, progress, has_etcd, switch, drains)
-    config_rollout.check_drain = check_drain
+    config_rollout.check_drain, config_rollout.consent = check_drain, consent
     if opens_firewalls and (
         out_of_scope := tuple(
             machine.name for machine in inventory.machines if not scope.includes_machine(machine.name)
@@ -112,6 +114,7 @@ class _Rollout:
         self._has_etcd, self._setting_switch, self._drains = has_etcd, switch, drains
         self.change_counts = Counter[str]()
         self.check_drain: Callable[[Collection[str]], None] = lambda names: None
+        self.consent = NO_CONSENT
 
     def run_playbook(
         self,
@@ -315,7 +318,7 @@ class _Rollout:
             yield
             return
         try:
-            with draining.drain_nodes_during_block(self._inventory, self._state, names, self._progress):
+            with draining.drain_nodes_during_block(self._state, names, self._progress, self.consent):
                 yield
         except errors.ConvergeError, errors.VerifyError:
             with contextlib.suppress(errors.VerifyError):  # the next run uncordons them

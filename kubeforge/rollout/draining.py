@@ -7,6 +7,7 @@ from control_plane.api import meta
 from control_plane.api.resources import NODES
 from control_plane.client import rest
 from kubeforge import api_session
+from kubeforge.consent import Consent
 from kubeforge.inventory import model
 from kubeforge.state import journal
 from kubeforge.state import local as states
@@ -19,7 +20,7 @@ _UNCORDON_HINT = "drained nodes stay cordoned until you run the command again"
 
 @contextlib.contextmanager
 def drain_nodes_during_block(
-    inventory: model.Inventory, state: states.ClusterState, names: Collection[str], progress: drain.Progress
+    state: states.ClusterState, names: Collection[str], progress: drain.Progress, consent: Consent
 ) -> Iterator[None]:
     """Drain nodes for the block, respecting PDBs. After a failure they stay cordoned until
     `uncordon_drained_nodes`.
@@ -30,10 +31,10 @@ def drain_nodes_during_block(
         state, lambda api: _nodes_to_drain(api, names), patience=api_session.Patience.LONG
     )
     drain.drain_nodes(
-        inventory,
         state,
         schedulable_nodes,
         progress,
+        consent,
         control_plane=True,
         patience=api_session.Patience.LONG,
         nodes_return=True,
@@ -56,7 +57,7 @@ def uncordon_drained_nodes(
 
     Raises: errors.VerifyError.
     """
-    removing = journal.removing(state) if inventory and inventory.is_held_back else ()
+    removing = journal.removing(state) if inventory and inventory.derived.is_held_back else ()
 
     async def uncordon_annotated_nodes(api: rest.Client) -> tuple[str, ...]:
         nodes = {meta.name_of(node): node for node in (await api.list(NODES)).items}

@@ -54,8 +54,8 @@ def record(
 def _subject(
     inventory: model.Inventory, facts_by_machine: Mapping[str, facts.Facts], moving: Collection[str]
 ) -> str:
-    if inventory.migration:
-        return f"the cluster's {inventory.migration.kind}"
+    if inventory.derived.migration:
+        return f"the cluster's {inventory.derived.migration.kind}"
     if moving:
         return f"the address of {min(moving)}"
     control_plane = trust.of_control_plane(inventory, facts_by_machine).values()

@@ -7,6 +7,7 @@ from string.templatelib import Template
 import paramiko
 
 from kubeforge import errors
+from kubeforge.consent import NO_CONSENT, Consent
 from kubeforge.converge import playbooks as converge
 from kubeforge.inventory import model
 from kubeforge.rollout import draining, rollout
@@ -38,6 +39,7 @@ def run(
     progress: rollout.Progress,
     limit: Collection[str] | None = None,
     check_drain: Callable[[Collection[str]], None] = lambda names: None,
+    consent: Consent = NO_CONSENT,
 ) -> dict[str, int]:
     """Update all machines, or those in `limit`. Returns the number of changed steps for each.
 
@@ -75,7 +77,7 @@ def run(
 
     def drain_if_needed(names: Sequence[str], should_drain: bool) -> contextlib.AbstractContextManager[None]:
         return (
-            draining.drain_nodes_during_block(inventory, state, names, progress)
+            draining.drain_nodes_during_block(state, names, progress, consent)
             if should_drain
             else contextlib.nullcontext()
         )

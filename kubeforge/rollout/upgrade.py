@@ -10,6 +10,7 @@ import msgspec
 from kubeforge import errors, progress
 from kubeforge.backups import datastore
 from kubeforge.config import software
+from kubeforge.consent import NO_CONSENT, Consent
 from kubeforge.converge import playbooks as converge
 from kubeforge.inventory import model
 from kubeforge.inventory.features import table as features
@@ -139,6 +140,7 @@ def run(
     now: datetime.datetime,
     bootstrap_token: str = "",
     revert: rollout.Change | None = None,
+    consent: Consent = NO_CONSENT,
 ) -> dict[str, int]:
     """Upgrade the machines that run another release. New machines join later.
 
@@ -175,7 +177,7 @@ def run(
     def upgrade_wave(wave: Wave) -> None:
         should_drain = inventory.settings.upgrade.drain == "always"
         with (
-            draining.drain_nodes_during_block(installed_inventory, state, wave.machines, reporter.step)
+            draining.drain_nodes_during_block(state, wave.machines, reporter.step, consent)
             if should_drain
             else contextlib.nullcontext()
         ):

@@ -1,1 +1,4 @@
-"""Third-party programs for the machines: downloads and verifies their releases, and checks versions."""
+"""What machines get: our `bundle`, third-party programs, and the system packages in `base_tree`.
+
+Uses: config, inventory, ssh, state.
+"""

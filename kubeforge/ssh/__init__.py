@@ -1,1 +1,4 @@
-"""SSH connections to machines, for everything that does not go through Ansible."""
+"""SSH connections to machines, for everything that does not go through Ansible.
+
+Uses: config, inventory, state.
+"""

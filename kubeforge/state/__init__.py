@@ -1,1 +1,4 @@
-"""A cluster's keys and records, on the admin host (`local`) and on the control plane (`remote`)."""
+"""A cluster's keys and records, in its directory on the admin host (`local`), and the `journal`.
+
+Uses: no other package.
+"""

@@ -1,1 +1,4 @@
-"""The credentials that administrators issue to users."""
+"""The credentials that administrators issue to users.
+
+Uses: inventory, objects, pki, state.
+"""

@@ -21,7 +21,6 @@ from kubeforge.workloads import controllers, eviction, observed_pods, recovery
 
 EVICTION_SECONDS = 120.0
 """Shorter than a drain's, because some of a volume's pods may already be down while the others remain."""
-_FORCE_HINT = "add replicas, relax the PDB, or ignore it with --force"
 
 
 class NotRecovered(errors.VerifyError):
@@ -34,21 +33,7 @@ class Harm(msgspec.Struct, frozen=True):
     problems: Sequence[str] = ()
     warnings: Sequence[str] = ()
     doomed: frozenset[str] = frozenset()
-    is_held_by_pdb: bool = False
-
-    def refusal(self, *, force: bool, allows_downtime: bool) -> guard.WorkloadsAtRisk | None:
-        if not self.problems or force or (allows_downtime and not self.is_held_by_pdb):
-            return None
-        remedy = _FORCE_HINT if self.is_held_by_pdb else f"fix those workloads, or add {guard.FLAG}"
-        return guard.WorkloadsAtRisk(self.problems, hint=remedy)
-
-    def downtime(
-        self, warn: Callable[[str], None], *, force: bool, allows_downtime: bool
-    ) -> recovery.Downtime | None:
-        if not (force or allows_downtime):
-            return None
-        skipped = [recovery.Wait.EVICTION] if force else []
-        return recovery.Downtime(warn, self.doomed, is_forceful=force, skipped=skipped)
+    effects: model.Effects = model.Effects()
 
 
 def assess(state: states.ClusterState, observed: Observed, transfers: Sequence[Transfer]) -> Harm:
@@ -69,7 +54,7 @@ def assess(state: states.ClusterState, observed: Observed, transfers: Sequence[T
         [*guard.describe_data(effects.data), *report.bounded([*map(report.clip, effects.notes)])],
         frozenset(shared)
         | {effect.uid for effect in effects.blockers if not effect.reason.endswith(evictions.BINDING_PDB)},
-        guard.is_held_by_pdb(effects),
+        effects,
     )
 
 

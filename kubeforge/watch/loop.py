@@ -15,8 +15,12 @@ import msgspec
 from control_plane.services.cluster_autoscaler import messages
 from kubeforge import errors, progress, waiting
 from kubeforge.backups import scheduled
-from kubeforge.commands import migration, pipeline
+from kubeforge.change import executor
+from kubeforge.change.step import Context
+from kubeforge.commands import migration, removal, up
+from kubeforge.commands.results import Machines
 from kubeforge.config.watch import WatchSettings
+from kubeforge.consent import Consent
 from kubeforge.inventory import clouds, hybrid, members, model, pool_sizes, setting_warnings
 from kubeforge.membership import removal as membership
 from kubeforge.providers import provisioning
@@ -36,7 +40,7 @@ from kubeforge.watch.backoff import MessageDeduplicator, RetrySchedule
 from kubeforge.watch.inventory_source import PULL_SECONDS, InventorySource, local_files_fingerprint
 
 type ContextFactory = Callable[
-    [model.Inventory, states.ClusterState], contextlib.AbstractContextManager[pipeline.Context]
+    [model.Inventory, states.ClusterState], contextlib.AbstractContextManager[Context]
 ]
 
 
@@ -359,7 +363,7 @@ class Watch:
             self._last_scale_up = now
         self._log(f"{f'{action.text}: ' if is_retry else ''}done in {now - started_at:.0f} s")
 
-    def _apply_action(self, action: Action, inventory: model.Inventory, context: pipeline.Context) -> None:
+    def _apply_action(self, action: Action, inventory: model.Inventory, context: Context) -> None:
         state, old_sizes = context.state, pool_sizes.read(context.state)
         try:
             desired_inventory = self._load_inventory()
@@ -382,14 +386,14 @@ class Watch:
                     provider.power_off(name)  # The stages start it again.
             # A failing add-on must not make a machine change count as failed.
             is_full_run = action.notes is None and not (action.dead or action.restarted)
-            stages = pipeline.STAGES if is_full_run else pipeline.stages_up_to("remove_replaced")
-            outcome = migration.run(context, desired_inventory, self._load_inventory, stages)
+            stages = up.STEPS if is_full_run else up.steps_up_to("remove_replaced")
+            results = migration.run(context, desired_inventory, self._load_inventory, stages)
             if not is_full_run:
                 for warning in scheduled.back_up_after_change(
-                    outcome.inventory, state, context.reporter.step
+                    results[Machines].inventory, state, context.reporter.step
                 ):
                     self._log(f"warning: {warning}")
-            for line in outcome.follow_ups:
+            for line in results[migration.FollowUps].lines:
                 self._log(line)
         except errors.KubeforgeError:
             if action.notes is not None:
@@ -405,23 +409,20 @@ class Watch:
             states.write_atomic(state.applied_inventory_hash_file, digest)
 
     def _remove_dead_machines(
-        self, dead_names: tuple[str, ...], inventory: model.Inventory, context: pipeline.Context
+        self, dead_names: tuple[str, ...], inventory: model.Inventory, context: Context
     ) -> None:
-        if context.held:
-            context.held.release_locks(*dead_names)
-        connected_inventory = provisioning.with_connections(inventory, context.state)
-        removals = membership.find_members(connected_inventory, context.state, dead_names)
-        for warning in membership.remove_machines(
-            connected_inventory, context.state, removals, context.reporter.step, force=True
-        ):
-            context.reporter.note(f"warning: {warning}")
+        connected = provisioning.with_connections(inventory, context.state)
+        forced = msgspec.structs.replace(context, consent=Consent(force=True)).with_results()
+        leaving = removal.Leaving(membership.find_members(connected, context.state, dead_names), force=True)
+        executor.run(forced, removal.plan(removal.Remove(), connected, leaving))
+        context.warn(*forced.results[removal.Notes].lines)
 
     def _roll_back_scaling(
         self,
         action: Action,
         old_sizes: pool_sizes.PoolSizes,
         inventory: model.Inventory,
-        context: pipeline.Context,
+        context: Context,
     ) -> None:
         """Restore and publish the previous pool sizes, and uncordon the nodes that were not removed.
 

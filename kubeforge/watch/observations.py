@@ -5,7 +5,7 @@ import datetime
 from control_plane.api import meta
 from control_plane.api.resources import NODES
 from kubeforge import api_session, data_loss
-from kubeforge.commands.plan import preview as plans
+from kubeforge.commands import plan as plans
 from kubeforge.config import schema
 from kubeforge.destruction import losses
 from kubeforge.destruction import machines as destruction
@@ -137,6 +137,6 @@ def detect_drift(inventory: model.Inventory, state: states.ClusterState, now: da
 
     Raises: errors.KubeforgeError if the plan cannot be computed.
     """
-    plan = plans.run(inventory, state, now, SilentReporter().step)
+    plan = plans.run(inventory, state, now, SilentReporter().step).plan
     lines = [f"{machine.name}: {item.text}" for machine in plan.machines for item in machine.items]
     return lines + [item.text for item in plan.cluster]

@@ -1,1 +1,4 @@
-"""Stops pods without harming their workloads: cordons, drains and the one eviction."""
+"""Stops pods without harming their workloads: cordons, drains and the one eviction.
+
+Uses: inventory, state.
+"""

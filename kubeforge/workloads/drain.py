@@ -13,7 +13,8 @@ from control_plane.api.meta import Object
 from control_plane.api.resources import NODES
 from control_plane.client import rest
 from kubeforge import api_session, errors
-from kubeforge.inventory import hybrid, members, model
+from kubeforge.consent import NO_CONSENT, Consent
+from kubeforge.inventory import hybrid, members
 from kubeforge.state import local as states
 from kubeforge.workloads import controllers, cordons, eviction, observed_pods, recovery, stale_nodes
 
@@ -32,10 +33,10 @@ def is_cordoned_by_user(node: Object) -> bool:
 
 
 def drain_nodes(
-    inventory: model.Inventory,
     state: states.ClusterState,
     names: Sequence[str],
     progress: Progress,
+    consent: Consent = NO_CONSENT,
     *,
     timeout: float = TIMEOUT_SECONDS,
     control_plane: bool = False,
@@ -52,7 +53,7 @@ def drain_nodes(
     drainer = Drainer(
         progress,
         control_plane=control_plane,
-        allows_downtime=inventory.allows_downtime,
+        allows_downtime=consent.downtime,
         nodes_return=nodes_return,
     )
     api_session.run(

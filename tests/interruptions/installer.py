@@ -69,6 +69,10 @@ def run(
     return error_reporting.run(main.build_app(arguments), list(arguments))
 
 
+def without_generated_names(text: str) -> str:
+    return _GENERATED_NAME.sub("*", text)
+
+
 def _refuse_logins(patch: pytest.MonkeyPatch, stand_ins: Mapping[str, machines.Machine]) -> None:
     log_in = ssh._open_ssh_client
 
@@ -140,7 +144,7 @@ def _intercept_api(
             raise rest.Unavailable(f"{method} {path}: connection refused") from ConnectionRefusedError()
         if method == "GET" or "dryRun" in f"{options.get('params')}{options.get('body')}":
             return await send(client, method, path, **options)
-        with writes.write(f"api {method} {_GENERATED_NAME.sub('*', path)}") as write:
+        with writes.write(f"api {method} {without_generated_names(path)}") as write:
             write.has_effect = False
             if write.fails:
                 raise api_errors.StatusError(503, "ServiceUnavailable", "injected failure")
@@ -174,7 +178,7 @@ def _intercept_state(patch: pytest.MonkeyPatch, writes: effects.Effects) -> None
             if not is_state or _TEMPORARY_FILE.search(f"/{relative_path}") or not os.path.lexists(paths[0]):
                 return change(*paths, **options)
             with writes.write(
-                f"state {verb} {_GENERATED_NAME.sub('*', relative_path.split('/', 1)[-1])}"
+                f"state {verb} {without_generated_names(relative_path.split('/', 1)[-1])}"
             ) as write:
                 if write.fails:
                     raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC), path)

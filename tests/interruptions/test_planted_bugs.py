@@ -3,7 +3,7 @@
 import pytest
 from ansible_collections.kubeforge.machine.plugins.remote import rollout, undo, unit
 
-from kubeforge.commands import installation
+from kubeforge.commands import roles
 from kubeforge.inventory import members
 from kubeforge.membership import credentials
 from kubeforge.pki import rotation
@@ -53,7 +53,7 @@ def resume_a_rotation_at_its_last_step(patch):
 
 
 def use_keys_before_sharing_them(patch):
-    patch.setattr(installation, "_publish_state", lambda context, outcome: None)
+    patch.setattr(roles, "publish_state", lambda context: None)
     patch.setattr(journal, "share", lambda state: [])
 
 

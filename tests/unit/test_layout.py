@@ -1,9 +1,11 @@
 """The package layout, and the modules that machines and users start by name."""
 
+import ast
 import pkgutil
 import re
-import tomllib
 from pathlib import Path
+
+import grimp
 
 ROOT = Path(__file__).parents[2]
 
@@ -26,16 +28,23 @@ def test_every_module_that_a_unit_script_or_page_starts_exists():
     ] == []
 
 
-def test_the_import_contract_covers_every_package_of_kubeforge():
-    contracts = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["importlinter"]["contracts"]
-    [layers] = [contract["layers"] for contract in contracts if contract["name"].startswith("kubeforge:")]
-    groups = {"stages", "operations", "state"}
-    packages = {
-        f"{group}.{module.name}".lstrip(".")
-        for group in ("", *groups)
-        for module in pkgutil.iter_modules([str(ROOT / "kubeforge" / group)])
-    }
-    assert packages - groups == set(" | ".join(layers).split(" | "))
+def test_each_package_of_the_installer_is_on_the_map_and_names_the_packages_that_it_uses():
+    packages = {module.name for module in pkgutil.iter_modules([str(ROOT / "kubeforge")]) if module.ispkg}
+    graph, contributing = (
+        grimp.build_graph("kubeforge", cache_dir=None),
+        (ROOT / "CONTRIBUTING.md").read_text(),
+    )
+    for name in sorted(packages):
+        assert f"\n  {name}/ " in contributing
+        modules = {f"kubeforge.{name}", *graph.find_descendants(f"kubeforge.{name}")}
+        imported = {
+            target for module in modules for target in graph.find_modules_directly_imported_by(module)
+        }
+        used = {f"{target}.".split(".")[1] for target in imported} & (packages - {name})
+        docstring = ast.get_docstring(ast.parse((ROOT / "kubeforge" / name / "__init__.py").read_text()))
+        assert " ".join(docstring.split()).endswith(
+            f"Uses: {', '.join(sorted(used)) or 'no other package'}."
+        ), name
 
 
 def test_no_test_file_is_imported():

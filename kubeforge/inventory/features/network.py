@@ -158,7 +158,7 @@ def _gateway_bindings(inventory: model.Inventory, machine: model.Machine) -> Ite
 def _gateway_traffic(inventory: model.Inventory) -> Iterator[Traffic]:
     settings = inventory.settings
     ports = [
-        *dict.fromkeys((*settings.gateway.ports, *(inventory.previous_gateway_ports or ()))),
+        *dict.fromkeys((*settings.gateway.ports, *(inventory.derived.previous_gateway_ports or ()))),
         *([settings.node_port_range] if inventory.has_service_addresses else []),
     ]
     yield Traffic("gateway", MACHINES_AND_PODS, tuple(f"tcp {port}" for port in ports), public=True)

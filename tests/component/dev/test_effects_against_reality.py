@@ -148,7 +148,7 @@ def apply(site: Site, change: str = "") -> bool:
     with contextlib.suppress(eviction.Stalled):
         if change in ("removal", "drain"):
             drain.drain_nodes(
-                inventory, site.state, NODES[:1], print, timeout=STALL_SECONDS, nodes_return=change == "drain"
+                site.state, NODES[:1], print, timeout=STALL_SECONDS, nodes_return=change == "drain"
             )
         else:
             site.call(lambda api: builtin_objects._label_nodes(api, inventory, print))

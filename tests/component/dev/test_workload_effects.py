@@ -11,10 +11,11 @@ import pytest
 from control_plane.api import meta, node_storage, resources
 from kubeforge import api_session, errors, progress
 from kubeforge.addons import objects, server_side_apply
-from kubeforge.change.consent import Consent
-from kubeforge.commands import pipeline, workload_guard
-from kubeforge.commands.decisions import disruptions
+from kubeforge.change.step import Context
+from kubeforge.commands import pending_objects, workload_guard
+from kubeforge.commands.steps import addons as addon_step
 from kubeforge.config import kubelets, metal
+from kubeforge.consent import Consent
 from kubeforge.dev import launch
 from kubeforge.effects import guard, report, scheduler_filters, snapshot, stranded_pods
 from kubeforge.effects.model import Disruption, Effects, Ref, Replacement
@@ -76,7 +77,7 @@ def test_removed_node_takes_down_the_pods_that_fit_nowhere_else(site: Site) -> N
     assert "large" in reasons(site.effects(replaced, removed={SECOND: "removed"}, capacities=small))
     assert reasons(site.effects(site.inventory(), drained={SECOND: "drained"})).keys() == {"bare"}
 
-    context = pipeline.Context(state=site.state, reporter=progress.SilentReporter(), now=None)
+    context = Context(state=site.state, reporter=progress.SilentReporter(), now=None)
     check = workload_guard.drain_check(context, site.inventory(), "kubeforge up --packages")
     check([FIRST])
     with pytest.raises(guard.WorkloadsAtRisk, match="/bare: 1 pod would stay down") as refusal:
@@ -179,7 +180,7 @@ def test_addon_that_makes_a_stateful_set_delete_its_pvcs_loses_data(site: Site, 
         return site.call(lambda api: server_side_apply.apply(api, resources.STATEFUL_SETS, obj, **options))
 
     def lost(change):
-        disruptions.add_addons(disruption := Disruption(), [("db", change)])
+        disruption = addon_step.disruption_of([("db", change)])
         return [
             loss.owner.name for loss in site.effects(**msgspec.structs.asdict(disruption)).data if loss.blocks
         ]
@@ -197,9 +198,8 @@ def test_first_worker_puts_local_volumes_at_risk_and_status_names_their_pods(sit
     site.deploy("web", on=FIRST)
     site.wait_for_ready(2)
     grown = site.inventory(machine(FIRST), machine(SECOND, "workers"))
-    disruption = Disruption()
-    disruptions.add_pending_objects(disruption, grown, site.state, ())
-    assert disruption.changes_nodes and not disruption.notes
+    pending = pending_objects.read(grown, site.state)
+    assert pending.changes_nodes and not pending.notes
     effects = site.effects(grown, changes_nodes=True)
     assert outcomes(effects) == {"db": "at_risk"}
     with pytest.raises(guard.WorkloadsAtRisk, match="control-plane:NoSchedule") as refusal:
@@ -323,8 +323,13 @@ def test_missing_objects_block_only_workloads_that_are_ready(site: Site) -> None
         ("Deployment", "robot"),
         ("ServiceAccount", "robot"),
     ]
-    disruptions.add_addons(
-        removal, [*(change("delete", *item) for item in deletions), change("update", "Deployment", "secret")]
+    removal = Disruption.combined(
+        [
+            removal,
+            addon_step.disruption_of(
+                [*(change("delete", *item) for item in deletions), change("update", "Deployment", "secret")]
+            ),
+        ]
     )
     effects = site.effects(site.inventory(), **msgspec.structs.asdict(removal))
     assert outcomes(effects) == {

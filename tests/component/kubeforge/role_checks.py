@@ -5,7 +5,6 @@ import shutil
 from pathlib import Path
 from typing import Any
 
-import msgspec
 import yaml
 
 from kubeforge.converge import ansible, variables
@@ -58,7 +57,7 @@ def run(
     migration: model.Migration | None = None,
     **extra: object,
 ) -> ansible.PlaybookResult:
-    inventory = msgspec.structs.replace(load.load(inventory_file), migration=migration)
+    inventory = load.load(inventory_file).derive(migration=migration)
     state = states.ClusterState(directory / "state")
     bundle = bundles.Bundle(
         architecture="x86_64",

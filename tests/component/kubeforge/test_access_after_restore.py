@@ -22,8 +22,8 @@ from control_plane.api import legacy_tokens
 from control_plane.lib.datastore_files import entries
 from kubeforge import api_session, errors, progress
 from kubeforge.backups import restore_preparation
+from kubeforge.change.step import Context
 from kubeforge.cli import error_reporting, kubeconfig
-from kubeforge.commands import installation, pipeline
 from kubeforge.config import schema
 from kubeforge.inventory import load, model
 from kubeforge.pki import issuing as pki
@@ -32,6 +32,7 @@ from kubeforge.ssh import shell
 from kubeforge.state import local as states
 from kubeforge.status import cluster_status
 from tests.component.live_apiserver import launch, launcher  # noqa: F401  (fixtures)
+from tests.support.steps import run_step
 
 NOW = datetime.datetime.now(datetime.UTC)
 CONFIG_MAPS, SECRETS = "/api/v1/namespaces/kube-system/configmaps", "/api/v1/namespaces/default/secrets"
@@ -154,8 +155,8 @@ def test_existing_secrets_are_encrypted_and_status_warns_until_then(cluster, clo
         notes = []
         reporter = progress.SilentReporter()
         reporter.note = notes.append
-        context = pipeline.Context(state=cluster.state, reporter=reporter, now=NOW)
-        installation.encrypt_secrets(context, pipeline.Outcome(inventory=cluster.inventory))
+        context = Context(state=cluster.state, reporter=reporter, now=NOW)
+        run_step("encrypt_secrets", context, cluster.inventory)
         with entries.open_datastore(cluster.snapshot("present.db")) as stored:
             return " ".join(notes), in_clear(dict(stored))
 

@@ -21,8 +21,10 @@ from control_plane.lib.datastore_files import entries, keys
 from control_plane.lib.s3 import bucket
 from kubeforge import resources
 from kubeforge.backups import check, datastore, key_checks, restore_preparation
+from kubeforge.change.step import Results
 from kubeforge.cli import common, main
-from kubeforge.commands import pipeline
+from kubeforge.commands import up
+from kubeforge.commands.results import Machines
 from kubeforge.config import backups as backup_settings
 from kubeforge.converge import backups
 from kubeforge.converge import playbooks as converge
@@ -94,13 +96,13 @@ class Cluster:
         for path in OBJECTS:
             assert self.server.admin.post(path, {"metadata": {"name": "mine"}}).status == 201
 
-    def restart(self, *_: object) -> pipeline.Outcome:
+    def restart(self, *_: object, **__: object) -> Results:
         if self.server:
             self.server.stop()
         flags = etcd_flags(self._etcd) if self._etcd else {"datastore": f"sqlite:///{self.data}"}
         self.server = self._start(**flags, encryption_provider_config=str(self.keys))
         states.write_atomic(self.state.super_admin_kubeconfig, self.server.kubeconfig().read_text())
-        return pipeline.Outcome(inventory=self.inventory)
+        return Results(Machines(self.inventory))
 
     def play(self, *_: object, playbook: str, arguments: tuple[str, ...], **__: object) -> None:
         """Saves the datastore with the script of the reset playbook."""
@@ -144,7 +146,7 @@ def adopt(tmp_path: Path, launch: Any, monkeypatch: pytest.MonkeyPatch) -> Itera
         session = types.SimpleNamespace(publish=lambda *_, **__: None)
         monkeypatch.setattr(common, "working", lambda *_, **__: contextlib.nullcontext(session))
         monkeypatch.setattr(common, "require_converged", lambda *_: None)
-        monkeypatch.setattr(pipeline, "run", cluster.restart)
+        monkeypatch.setattr(up, "run", cluster.restart)
         monkeypatch.setattr(converge, "play", cluster.play)
         monkeypatch.setattr(converge, "write_ansible_inventory", lambda *_: None)
         monkeypatch.setattr(

@@ -15,7 +15,7 @@ import pytest
 import yaml
 
 from kubeforge import resources
-from kubeforge.commands.plan import model
+from kubeforge.commands import role_preview
 from kubeforge.converge import ansible, events, records
 from kubeforge.state import local as states
 
@@ -83,7 +83,7 @@ def test_check_mode_reports_diffs_and_hides_secrets(tmp_path: Path, state: state
         arguments=("--check", "--diff"),
         log_name="plan",
     )
-    items = model.items_from_events(received)["m1"]
+    items = role_preview.items_from_events(received)["m1"]
     assert [item.diff.splitlines()[1:] for item in items] == [["-old", "+new"], []]
     assert (tmp_path / "m1").read_text() == "old\n"
     assert not (tmp_path / "s-m1").exists()
@@ -212,7 +212,7 @@ def test_a_sudo_password_that_is_an_ordinary_word_does_not_change_a_plan(
 ) -> None:
     task = {"name": "Create", "kubeforge.machine.files": {"directories": [{"path": f"{tmp_path}/kubeforge"}]}}
     received = run_behind_sudo_password(tmp_path, state, task, "kubeforge", "--check", "--diff")
-    assert f"{tmp_path}/kubeforge" in repr(model.items_from_events(received)["m1"])
+    assert f"{tmp_path}/kubeforge" in repr(role_preview.items_from_events(received)["m1"])
 
 
 def test_a_failure_is_reported_with_its_loop_item_and_without_masks(

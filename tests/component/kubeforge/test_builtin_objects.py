@@ -68,7 +68,7 @@ def test_nvidia_class_follows_the_nodes_and_spares_that_of_an_operator(cluster: 
     def changes(is_found: bool | None, *, is_requested: bool = True) -> list[str]:
         settings = {"container_runtime": {"detect_nvidia": True}} if is_requested else {}
         inventory, state = cluster.admin_host(settings)
-        inventory = msgspec.structs.replace(inventory, has_nvidia_runtime=is_found)
+        inventory = inventory.derive(has_nvidia_runtime=is_found)
         planned = builtin_objects.plan_changes(inventory, state)
         applied = builtin_objects.run(inventory, state, "", lambda *_: None)
         assert {change.name for change in planned} == {change.name for change in applied}

@@ -11,7 +11,7 @@ import pytest
 
 from kubeforge import api_session
 from kubeforge.addons import dns_pods, report
-from kubeforge.commands.plan import preview as plan
+from kubeforge.commands import plan
 from kubeforge.config import network_plugins
 from kubeforge.dev import launch
 from kubeforge.migrations import interface, schedule

@@ -11,9 +11,8 @@ import pytest
 import yaml
 
 from kubeforge import progress
-from kubeforge.commands import preparation
-from kubeforge.commands.context import Context, Outcome
-from kubeforge.commands.plan import preview as plan
+from kubeforge.change.step import Context
+from kubeforge.commands import role_preview
 from kubeforge.config import network_plugins
 from kubeforge.converge import firewall
 from kubeforge.inventory import load
@@ -31,6 +30,7 @@ from tests.component.kubeforge.firewall_machines import (
 )
 from tests.component.netns import Namespaces, query_server
 from tests.support.ssh_server import SshServer
+from tests.support.steps import run_step
 from tests.support.ufw import stock_ufw
 from tests.support.waiting import eventually
 
@@ -344,7 +344,7 @@ def test_up_warns_about_a_lockout_on_machines_that_it_installs_or_upgrades(machi
         state = states.ClusterState(tmp_path / "state")
         state.create_directory()
         context = Context(state=state, reporter=reporter, now=datetime.datetime.now(datetime.UTC))
-        preparation.check_machines(context, Outcome(inventory=inventory))
+        run_step("preflight", context, inventory)
     assert notes and notes[0].startswith(f"warning: {machine.name}: 6443/tcp is open only to")
 
 
@@ -355,7 +355,9 @@ def test_plan_warns_about_a_lockout_through_ssh(machines, tmp_path):
         variables = {"ansible_host": "127.0.0.1", "ansible_port": server.port, "ansible_password": "secret"}
         machine = msgspec.structs.replace(inventory.machines[0], variables=variables)
         inventory = msgspec.structs.replace(inventory, machines=(machine,))
-        risk, *_ = plan._firewall_risks(inventory, states.ClusterState(tmp_path), machine)
+        risk, *_ = role_preview._firewall_items(
+            inventory, states.ClusterState(tmp_path), machine, {firewall.PROGRAM_PATH}
+        )
     assert risk.kind == "risk" and risk.text.startswith("6443/tcp is open only to") and _OFFICE in risk.text
 
 

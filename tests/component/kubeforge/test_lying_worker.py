@@ -17,13 +17,15 @@ from control_plane.api import node_credentials
 from control_plane.api.errors import StatusError
 from control_plane.api.resources import CONFIG_MAPS, NODES
 from kubeforge import api_session, errors, progress
-from kubeforge.change.consent import Consent
+from kubeforge.change.step import Context
 from kubeforge.cli import main
-from kubeforge.commands import migration, pipeline
+from kubeforge.commands import migration, up
+from kubeforge.commands.results import Machines
+from kubeforge.consent import Consent
 from kubeforge.converge import ansible
 from kubeforge.inventory import members
 from kubeforge.membership import removal as membership
-from kubeforge.rollout import canary, function_gate, probes, rollback, rollout
+from kubeforge.rollout import canary, function_gate, probes, rollback, rollout, software, upgrade
 from kubeforge.state import identity
 from kubeforge.status import cluster_status
 from tests.component.apiserver.running_server import Launcher
@@ -135,21 +137,21 @@ def decide(cluster, change=lambda text: text):
     """Returns what `up --allow-pod-restarts` and `rollback` conclude about the other machines."""
     cluster.lies = types.SimpleNamespace(text=change)
     now = datetime.datetime.now(datetime.UTC)
-    context = pipeline.Context(
+    context = Context(
         state=cluster.state, reporter=progress.SilentReporter(), now=now, consent=Consent(pod_restarts=True)
     )
-    stages = tuple(stage for stage in pipeline.STAGES if stage.name in ("preflight", "bundle"))
+    stages = tuple(stage for stage in up.STEPS if stage.name in ("preflight", "bundle"))
     inventory = cluster.inventory
-    outcome = migration.run(context, inventory, lambda: inventory, stages)
+    results = migration.run(context, inventory, lambda: inventory, stages)
+    seen, fingerprint = results[Machines], identity.cluster_fingerprint(cluster.state)
+    pending = upgrade.plan_upgrade(seen.inventory, seen.facts, fingerprint)
     with pytest.raises(errors.StateError, match="no machine has a previous release"):
-        rollback.plan_rollback(inventory, outcome.facts, identity.cluster_fingerprint(cluster.state))
-    upgraded = (
-        {name for wave in outcome.upgrade.waves for name in wave.machines} if outcome.upgrade else set()
-    )
-    switched = {name for name, _ in outcome.software.switch.changes}
+        rollback.plan_rollback(inventory, seen.facts, identity.cluster_fingerprint(cluster.state))
+    upgraded = {name for wave in pending.waves for name in wave.machines} if pending else set()
+    switched = {name for name, _ in results[software.Changes].switch.changes}
     return (
-        outcome.inventory,
-        outcome.software.etcd_steps,
+        seen.inventory,
+        results[software.Changes].etcd_steps,
         (upgraded | switched) - {LIAR},
         cluster.state_of_others(),
     )
@@ -189,7 +191,7 @@ def test_unrecorded_node_cannot_have_another_machine_reset(cluster):
     cluster.sent.clear()
     with cluster.restored_afterwards():
         (warning,) = membership.remove_machines(
-            cluster.inventory, cluster.state, [stranger], print, force=True
+            cluster.inventory, cluster.state, [stranger], print, Consent(force=True)
         )
     assert warning.startswith("stranger was not reset, because the machine at 10.93.0.21 has no kubelet")
     assert not [text for text in cluster.sent["w1"] if text.startswith("reset\n")]

@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 import yaml
 
-from kubeforge.change import consent
-from kubeforge.commands.decisions import node_defaults
+from kubeforge import consent
+from kubeforge.commands import node_defaults
 from kubeforge.preflight import facts, moved_data
 from kubeforge.ssh import shell
 from tests.component.kubeforge.builtin_cluster import Cluster, create, pod_spec

@@ -19,8 +19,8 @@ from control_plane.apiserver.storage import sqlite_table
 from control_plane.lib.datastore_files import snapshot
 from kubeforge import errors
 from kubeforge.adoption import machines
+from kubeforge.change.plan import Plan
 from kubeforge.cli import adopt, plan
-from kubeforge.commands.plan import model as plan_model
 from kubeforge.inventory import model
 from kubeforge.rehearsal import configuration, report, runner, streaming
 from kubeforge.state import local as states
@@ -303,7 +303,9 @@ def test_plan_rehearses_a_sqlite_cluster_and_exits_with_12(
     # These two would read the real state of this computer.
     monkeypatch.setattr(plan.common, "refresh_state", lambda *_: ())
     monkeypatch.setattr(
-        plan.planning, "run", lambda inventory, *_, **__: plan_model.Plan(inventory=inventory)
+        plan.planning,
+        "run",
+        lambda inventory, *_, **__: plan.planning.Preview(Plan(inventory=inventory, changes=())),
     )
     with pytest.raises(typer.Exit) as raised:
         plan.plan(model.Sources(paths=(str(inventory),)), form=plan.output.Format.JSON, rehearse=True)

@@ -11,6 +11,7 @@ import pytest
 
 from control_plane.api.resources import NODES, PODS, SERVICE_ACCOUNTS
 from kubeforge import api_session, errors
+from kubeforge.consent import Consent
 from kubeforge.health import service_health
 from kubeforge.inventory import load, model
 from kubeforge.rollout import canary, draining, function_gate, probes, rollout
@@ -53,12 +54,11 @@ def test_rollout_stops_with_cause_when_node_stays_not_ready(
 
 
 def test_next_run_uncordons_nodes_drained_by_failed_run(operator: AdminHost, tmp_path: Path) -> None:
-    inventory = load.load(write(tmp_path, "", host_group_yaml("control_plane", "192.0.2.11")))
     by_hand = {"spec": {"unschedulable": True}}
     operator.call_api(lambda api: api.patch(NODES, "w2", by_hand))
     with (
         pytest.raises(errors.ConvergeError),
-        draining.drain_nodes_during_block(inventory, operator.state, ("w1", "w2"), ignore_progress),
+        draining.drain_nodes_during_block(operator.state, ("w1", "w2"), ignore_progress, Consent()),
     ):
         assert operator.closed() == {"w1", "w2"}
         raise errors.ConvergeError("w1 does not come back")
@@ -73,9 +73,8 @@ def test_uncordon_waits_for_an_api_server_that_is_still_starting(
     launcher: Any,  # noqa: F811
     tmp_path: Path,
 ) -> None:
-    inventory = load.load(write(tmp_path, "", host_group_yaml("control_plane", "192.0.2.11")))
     server = launcher.servers[-1]
-    with draining.drain_nodes_during_block(inventory, operator.state, ("w1",), ignore_progress):
+    with draining.drain_nodes_during_block(operator.state, ("w1",), ignore_progress, Consent()):
         server.stop()
         restarted = launcher(secure_port=server.port, wait=False)
     assert operator.closed() == set()
@@ -90,7 +89,6 @@ def test_drain_waits_for_an_api_server_that_restarts(
     outage: str,
 ) -> None:
     """A package update can restart the load balancer or the API server just before a drain."""
-    inventory = load.load(write(tmp_path, "", host_group_yaml("control_plane", "192.0.2.11")))
     server = launcher.servers[-1]
 
     def restart_once(machine: str = "", text: str = "") -> None:
@@ -100,7 +98,7 @@ def test_drain_waits_for_an_api_server_that_restarts(
 
     if outage == "before the drain":
         restart_once()
-    with draining.drain_nodes_during_block(inventory, operator.state, ("w1",), restart_once):
+    with draining.drain_nodes_during_block(operator.state, ("w1",), restart_once, Consent()):
         assert operator.closed() == {"w1"}
     assert operator.closed() == set()
     launcher.servers[-1].stop()

@@ -5,10 +5,11 @@ import json
 from pathlib import Path
 
 from kubeforge import progress
-from kubeforge.change.consent import Consent
-from kubeforge.commands import context as workflow_context
-from kubeforge.commands import control_plane_replacement, new_machines, pipeline, preparation
+from kubeforge.change.step import Action, Context
+from kubeforge.commands import control_plane_replacement, new_machines, up
+from kubeforge.commands.results import Machines, Provided
 from kubeforge.config import cloud
+from kubeforge.consent import Consent
 from kubeforge.health import verify
 from kubeforge.inventory import clouds, load, model
 from kubeforge.providers import interface, provisioning
@@ -22,12 +23,12 @@ def _ignore(machine: str, text: str) -> None:
     """Discard progress."""
 
 
-def _remove_replaced(context: pipeline.Context, outcome: pipeline.Outcome) -> pipeline.Outcome:
+def _remove_replaced(context: Context) -> None:
     """Stand in for the stages after `provision`: the new machines work, and the old ones are deleted."""
-    new_machines.forget_recreated(context, outcome)
-    if outcome.leaving:
-        _stack_provider(outcome.inventory, context.state).delete_machines(_ignore, outcome.leaving)
-    return workflow_context.update_outcome(outcome, verify=verify.Result(nodes=(), checks=()))
+    new_machines.forget_recreated(context)
+    if leaving := context.results[Provided].leaving:
+        _stack_provider(context.results[Machines].inventory, context.state).delete_machines(_ignore, leaving)
+    context.results.add(verify.Result(nodes=(), checks=()))
 
 
 def _stack_provider(inventory: model.Inventory, state: states.ClusterState) -> provider.StackProvider:
@@ -37,8 +38,8 @@ def _stack_provider(inventory: model.Inventory, state: states.ClusterState) -> p
 
 
 _STAGES = (
-    pipeline.Stage("provision", preparation.provision_machines, lambda _: ""),
-    pipeline.Stage("remove_replaced", _remove_replaced, lambda _: ""),
+    *up.steps_named("provision"),
+    Action("remove_replaced", _remove_replaced),
 )
 
 
@@ -77,7 +78,7 @@ class AdminHost:
 
     def up(self) -> None:
         now = datetime.datetime.now(datetime.UTC)
-        context = pipeline.Context(
+        context = Context(
             state=self.state, reporter=progress.SilentReporter(), now=now, consent=Consent(removals=True)
         )
         control_plane_replacement.run(context, self.load(), self.load, _STAGES)

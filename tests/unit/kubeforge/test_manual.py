@@ -16,7 +16,7 @@ import typer
 
 from kubeforge import errors
 from kubeforge.cli import entry, error_reporting, main
-from kubeforge.commands import pipeline
+from kubeforge.commands import up
 from kubeforge.config import schema
 from kubeforge.inventory import load
 from kubeforge.pki import desired_certificates
@@ -188,7 +188,7 @@ def test_cli_accepts_every_command_in_manual(capsys: pytest.CaptureFixture[str])
 def test_architecture_page_lists_stages_in_pipeline_order() -> None:
     text = (ROOT / "docs/architecture.md").read_text()
     table = text[text.index("| stage | what it does |") :].split("\n\n", 1)[0]
-    assert re.findall(r"^\| `(\w+)` \|", table, re.MULTILINE) == [stage.name for stage in pipeline.STAGES]
+    assert re.findall(r"^\| `(\w+)` \|", table, re.MULTILINE) == [stage.name for stage in up.STEPS]
 
 
 def test_every_exit_code_is_documented() -> None:

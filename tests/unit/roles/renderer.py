@@ -8,7 +8,6 @@ import sys
 from pathlib import Path
 from unittest import mock
 
-import msgspec
 import yaml
 
 from kubeforge.converge import backups
@@ -92,7 +91,7 @@ def _prepare(cluster, directory):
     # Some inventories need Ansible's reader, whose import writes to the home directory.
     with mock.patch.dict(os.environ, ANSIBLE_LOCAL_TEMP=str(directory / "tmp")):
         cluster.prepare_state(state)
-        inventory = msgspec.structs.replace(load.load(path), migration=cluster.migration)
+        inventory = load.load(path).derive(migration=cluster.migration)
     pki.run(inventory, state, now, joining=None if cluster.is_fresh else frozenset())
     with mock.patch.dict(os.environ, {encryption.PASSPHRASE_VARIABLE: cluster.passphrase}):
         backups.encrypt_keys(inventory.settings, state)

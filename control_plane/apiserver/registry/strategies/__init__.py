@@ -1,5 +1,7 @@
 """The table of all strategies, by group and resource; what is not in it has the plain strategy.
 
+A strategy also has the field selectors of its kind.
+
 Source: kubernetes/kubernetes pkg/registry/*/*/strategy.go.
 """
 

@@ -9,9 +9,10 @@ import sys
 import pytest
 
 from kubeforge import progress
+from kubeforge.change.step import Context
 from kubeforge.cli import main
-from kubeforge.commands import pipeline, preparation
-from kubeforge.commands.plan import preview
+from kubeforge.commands import plan
+from kubeforge.commands.results import Machines
 from kubeforge.inventory import clouds
 from kubeforge.providers import interface, provisioning
 from kubeforge.providers.stacks import automation, provider
@@ -21,6 +22,7 @@ from tests.component.kubeforge.cloud.aws_admin_host import AdminHost
 from tests.component.kubeforge.cloud.aws_admin_host import operator as operator
 from tests.component.kubeforge.cloud.aws_admin_host import pytestmark as pytestmark
 from tests.component.kubeforge.cloud.aws_cloud import AwsCloud
+from tests.support.steps import run_step
 
 _NOBODY = """
 apiVersion: v1
@@ -211,16 +213,16 @@ def test_provision_stage_shows_cost_and_completes_inventory(
     operator: AdminHost, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(provider, "wait_for_login", operator._login)
-    context = pipeline.Context(state=operator.state, reporter=progress.PlainReporter(sys.stdout), now=None)  # type: ignore[arg-type]
-    outcome = preparation.provision_machines(context, pipeline.Outcome(inventory=operator.inventory))
-    assert all(machine.address for machine in outcome.inventory.machines)
+    context = Context(state=operator.state, reporter=progress.PlainReporter(sys.stdout), now=None)  # type: ignore[arg-type]
+    provided = run_step("provision", context, operator.inventory).results[Machines]
+    assert all(machine.address for machine in provided.inventory.machines)
     assert "estimated cost: " in capsys.readouterr().out
-    assert "ProxyCommand" in outcome.inventory.machines[0].variables["ansible_ssh_common_args"]
+    assert "ProxyCommand" in provided.inventory.machines[0].variables["ansible_ssh_common_args"]
 
 
 def test_plan_shows_the_preview_and_changes_nothing(operator: AdminHost) -> None:
     now = datetime.datetime.now(datetime.UTC)
-    result = preview.run(operator.inventory, operator.state, now, operator.step)
+    result = plan.run(operator.inventory, operator.state, now, operator.step).plan
     by_name = {machine.name: [item.text for item in machine.items] for machine in result.machines}
     assert by_name["work-2"] == ["create aws:ec2/instance:Instance prod-work-2"]
     cluster = [(item.kind, item.text) for item in result.cluster]

@@ -2,7 +2,6 @@
 
 import json
 
-import msgspec
 import pytest
 
 from control_plane.api import address_reassignment
@@ -51,7 +50,7 @@ def plan(directory, stored, migration=None, ca="same", **settings):
     (state.pki_dir / "ca.crt").write_text(fake_ca_pem("same"))
     inventory = load_inventory(directory, control_planes=1, datastore="sqlite", api={}, **settings)
     with restore_preparation.open_backup(directory / "state.db") as contents:
-        inventory = msgspec.structs.replace(inventory, migration=migration)
+        inventory = inventory.derive(migration=migration)
         return restore_preparation.plan_adaptation(contents, inventory, state)
 
 

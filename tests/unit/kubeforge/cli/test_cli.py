@@ -11,7 +11,7 @@ import yaml
 
 from kubeforge import progress
 from kubeforge.cli import equivalents, error_reporting, main
-from kubeforge.commands import installation, pipeline
+from kubeforge.commands import up
 from kubeforge.ssh import client as ssh
 from kubeforge.state import local as states
 from tests.support import ssh_server
@@ -252,31 +252,14 @@ def test_plain_progress_is_one_line_for_each_new_step() -> None:
 
 
 def test_pipeline_stages_are_in_dependency_order() -> None:
-    names = [stage.name for stage in pipeline.STAGES]
+    names = [stage.name for stage in up.STEPS]
     first = ["prepare", "provision", "preflight", "webhooks", "remove_machines", "pki"]
     middle = ["move_machines", "bundle", "preload_images", "etcd", "upgrade", "converge", "finish_moves"]
     middle += ["images", "builtin_objects", "close_ports"]
     middle += ["remove_features", "os_updates", "cni_addons", "remove_kube_proxy"]
     last = ["encryption", "verify", "remove_replaced", "user_addons", "encrypt_secrets", "backup"]
     assert names == [*first, *middle, *last]
-    assert [stage.name for stage in pipeline.stages_up_to("pki")] == first
-
-
-def test_legacy_stage_names_resolve_to_same_pipeline_stages() -> None:
-    released = ["read", "provision", "preflight", "webhooks", "leave", "pki", "bundle", "etcd", "upgrade"]
-    released += ["converge", "images", "addons", "packages", "network", "verify", "retire", "extensions"]
-    newer = ("preload_images", "remove_features", "remove_kube_proxy", "encryption")
-    newer += ("move_machines", "finish_moves", "close_ports", "encrypt_secrets", "backup")
-    stages = [stage for stage in pipeline.STAGES if stage.name not in newer]
-    assert [pipeline.stages_up_to(name)[-1] for name in released] == stages
-    assert pipeline.stages_up_to("addons")[-1].run is installation.apply_builtin_objects
-    assert pipeline.ALIASES.keys().isdisjoint(stage.name for stage in pipeline.STAGES)
-
-
-def test_until_with_an_old_stage_name_reports_the_new_name(capsys: pytest.CaptureFixture[str]) -> None:
-    main.run(["init"])
-    assert main.run(["up", "--until", "addons"]) == 3  # because of the example addresses
-    assert "the stage addons is now called builtin_objects" in capsys.readouterr().err
+    assert [stage.name for stage in up.steps_up_to("pki")] == first
 
 
 @pytest.mark.parametrize(

@@ -8,6 +8,7 @@ import pytest
 
 from kubeforge import errors
 from kubeforge.cli import common, main
+from kubeforge.consent import Consent
 from kubeforge.converge import playbooks as converge
 from kubeforge.destruction import machines as destruction
 from kubeforge.inventory import members
@@ -149,5 +150,5 @@ def test_remove_refuses_the_last_datastore_member_even_with_force(cluster, playb
     member = members.from_machine(inventory, inventory.find_machine("node1"))
     monkeypatch.setattr(members, "read", lambda state: {"node1": member})
     with pytest.raises(errors.VerifyError, match="would lose all of the cluster's data"):
-        membership.remove_machines(inventory, state, [member], lambda *_: None, force=True)
+        membership.remove_machines(inventory, state, [member], lambda *_: None, Consent(force=True))
     assert playbooks == []

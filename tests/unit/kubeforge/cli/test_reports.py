@@ -7,9 +7,11 @@ import tarfile
 import pytest
 import yaml
 
+from kubeforge.change.plan import Plan, Planned
+from kubeforge.change.step import Action, Change, Item
 from kubeforge.cli import common, main
-from kubeforge.commands.plan import model
-from kubeforge.commands.plan import preview as plan
+from kubeforge.commands import plan
+from kubeforge.commands.steps import keys
 from kubeforge.inventory import load
 from kubeforge.pki import encryption
 from kubeforge.pki import issuing as pki
@@ -70,8 +72,10 @@ def test_doctor_prints_its_problems_as_json(inventory, capsys):
 def test_plan_prints_json_to_stdout_without_progress_output(inventory, monkeypatch, capsys):
     def run(loaded, state, now, progress, **options):
         progress("node1", "comparing files")
-        item = model.Item(kind="file", text="/etc/x", diff="+new")
-        return model.Plan(inventory=loaded, machines=(model.MachinePlan(name="node1", items=(item,)),))
+        item = Item("file", "/etc/x", "node1", diff="+new")
+        return plan.Preview(
+            Plan(inventory=loaded, changes=(Planned(Action("converge", print), Change(items=(item,))),))
+        )
 
     monkeypatch.setattr(plan, "run", run)
     assert main.run(["plan", "-i", str(inventory), "-o", "json"]) == 2
@@ -145,5 +149,5 @@ def test_an_end_of_life_warning_does_not_change_the_exit_code(inventory, monkeyp
 
 def test_plan_names_the_removed_machine_whose_keys_are_deleted() -> None:
     change = pki.Change(machine="w1", path="", action="remove", reason="the machine was removed")
-    (item,) = plan._plan_certificates(pki.Result(changes=(change,), bootstrap_token=""), {})
+    item = keys.describe(change)
     assert item.text == "remove the keys of w1 (the machine was removed)"

@@ -10,7 +10,8 @@ import pytest
 import yaml
 
 from kubeforge import errors, progress
-from kubeforge.commands import admin_host, pipeline
+from kubeforge.change.step import Context
+from kubeforge.commands import admin_host, up
 from kubeforge.converge import ansible
 from kubeforge.inventory import load, ssh_options
 from kubeforge.pki import issuing as pki
@@ -51,7 +52,7 @@ def _run_up(directory: Path, monkeypatch: pytest.MonkeyPatch, **settings: object
     file.write_text(yaml.safe_dump({"all": {"vars": variables}}))
     monkeypatch.setattr(provisioning, "provider", lambda *arguments: pytest.fail("machines would be created"))
     state, now = states.ClusterState(directory / "state"), datetime.datetime.now(datetime.UTC)
-    pipeline.run(pipeline.Context(state=state, reporter=progress.SilentReporter(), now=now), load.load(file))
+    up.run(Context(state=state, reporter=progress.SilentReporter(), now=now), load.load(file))
 
 
 def test_all_architecture_bundles_are_built_before_provisioning(

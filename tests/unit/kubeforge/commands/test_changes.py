@@ -3,7 +3,8 @@
 import pytest
 
 from kubeforge import resources
-from kubeforge.commands.decisions import disruptions
+from kubeforge.commands import observation, role_preview
+from kubeforge.commands.steps import objects, os_updates, preflight
 from kubeforge.config import kubelets
 from kubeforge.effects import evictions, nodes, snapshot
 from kubeforge.effects.model import Disruption, Ref
@@ -35,10 +36,12 @@ def pod(address: str, **spec):
     ],
 )
 def test_migration_replaces_only_the_pods_that_depend_on_it(tmp_path, kind, old, expected) -> None:
-    inventory, disruption = load_inventory(tmp_path), Disruption()
+    inventory = load_inventory(tmp_path)
     new = kinds.KINDS[kind].wanted(inventory)
     steps = schedule.all_steps([interface.Change(kind=kind, old=new | old, new=new)], inventory)
-    disruptions.add_migration(disruption, inventory, steps)
+    request = observation.Request(now=None, steps=())
+    observed = observation.Observed(request=request, inventory=inventory, recorded={}, migration=steps)
+    disruption = preflight.Preflight().plan(inventory, observed).disruption
     pods = pod("10.128.1.5"), pod("10.244.1.5"), pod("10.88.0.21", hostNetwork=True)
     assert sum(item.selects(pod, NODE) for item in disruption.replacements for pod in pods) == expected
 
@@ -48,8 +51,8 @@ def test_migration_replaces_only_the_pods_that_depend_on_it(tmp_path, kind, old,
 )
 @pytest.mark.parametrize("retries", [0, 1])
 def test_os_updates_fail_a_job_without_retries(tmp_path, policy, action, retries) -> None:
-    inventory, disruption = load_inventory(tmp_path, upgrade={"drain": policy}), Disruption()
-    disruptions.add_os_updates(disruption, inventory)
+    inventory = load_inventory(tmp_path, upgrade={"drain": policy})
+    disruption = os_updates.disruption_of(inventory, None)
     job = {"metadata": {"uid": "j"}, "spec": {"backoffLimit": retries, "template": {"spec": {}}}}
     cluster = snapshot.Snapshot({"Node": {Ref("Node", "", "w1"): NODE}, "Job": {Ref("Job", "ns", "j"): job}})
     owner = Owner.find(controllers.Workload("Job", "j", "ns", "j", "batch/v1"), cluster)
@@ -62,37 +65,33 @@ def test_os_updates_fail_a_job_without_retries(tmp_path, policy, action, retries
 def test_roles_report_drains_and_restarts() -> None:
     remote = "playbooks/collections/ansible_collections/kubeforge/machine/plugins/remote"
     source = resources.path(f"{remote}/kubelet_state.py").read_text()
-    assert disruptions._DRAIN_REQUEST in source and disruptions._NEW_RUNTIME in source
-    disruption = Disruption()
+    assert role_preview._DRAIN_REQUEST in source and role_preview._NEW_RUNTIME in source
     lines = {
-        "w1": [disruptions._DRAIN_REQUEST, "restart kubelet"],
-        "w2": [disruptions._NEW_RUNTIME],
+        "w1": [role_preview._DRAIN_REQUEST, "restart kubelet"],
+        "w2": [role_preview._NEW_RUNTIME],
         "w3": ["restart containerd"],
     }
-    disruptions.add_role_changes(disruption, lines)
+    disruption = role_preview.disruption_of(lines, Disruption())
     assert (list(disruption.drained), list(disruption.rebooted)) == (["w1", "w2"], ["w2"])
     assert disruption.notes == ["containerd restarts on w3, which by itself stops no container"]
 
 
 def test_a_gateway_that_stops_is_noted() -> None:
-    disruption = Disruption()
-    disruptions.add_role_changes(
-        disruption, {"w1": ["stop gateway-haproxy"], "w2": ["restart gateway-haproxy"]}
+    disruption = role_preview.disruption_of(
+        {"w1": ["stop gateway-haproxy"], "w2": ["restart gateway-haproxy"]}, Disruption()
     )
     assert disruption.notes == ["Ingresses and Gateways are no longer served on w1"]
 
 
 def test_only_builtin_changes_that_concern_pods_need_an_assessment() -> None:
-    disruption, change = Disruption(), builtin_objects.Change
+    change = builtin_objects.Change
     record_only = change(name="Node w1", action="label", patch={"metadata": {"annotations": {}}})
-    disruptions.add_builtin_objects(disruption, [record_only, change(name="Node w2", action="join")])
+    disruption = objects.disruption_of([record_only, change(name="Node w2", action="join")])
     assert not disruption.concerns_pods
     new_image = change(
         name="Deployment kube-system/coredns", action="update", patch={"spec": {"template": {}}}
     )
-    disruptions.add_builtin_objects(
-        disruption, [new_image, change(name="RuntimeClass crun", action="delete")]
-    )
+    disruption = objects.disruption_of([new_image, change(name="RuntimeClass crun", action="delete")])
     assert list(disruption.deleted) == [Ref("RuntimeClass", "", "crun")]
     assert list(disruption.updated) == [Ref("Deployment", "kube-system", "coredns")]
 

@@ -6,28 +6,31 @@ import io
 import msgspec
 import pytest
 
-from kubeforge import errors, progress
-from kubeforge.change import consent
-from kubeforge.change.consent import Consent, Refusal
-from kubeforge.cli import output, removal_prompt
-from kubeforge.commands import limited_runs, pipeline, preparation
-from kubeforge.commands.decisions import decision, observation
-from kubeforge.commands.decisions.observation import Observed, Request
+from kubeforge import consent, errors, progress
+from kubeforge.change.step import Action, Context
+from kubeforge.cli import execution, output
+from kubeforge.cli import up as up_command
+from kubeforge.commands import decision, limited_runs, observation, up
+from kubeforge.commands import plan as planning
+from kubeforge.commands.observation import Observed, Request
+from kubeforge.commands.pending_objects import PendingObjects
+from kubeforge.commands.results import Changed
+from kubeforge.consent import Consent, Refusal
 from kubeforge.converge import selection
 from kubeforge.effects.model import Effects
 from kubeforge.inventory import load, members
 from kubeforge.migrations import interface, kinds, record, schedule
 from kubeforge.preflight import facts
 from kubeforge.preflight import inspection as preflight
+from kubeforge.providers import provisioning
 from kubeforge.providers.interface import ProvisionError
+from kubeforge.rollout import os_updates
 from kubeforge.state import local as states
+from tests.support.steps import run_step
 from tests.unit.kubeforge.inventories import host_group_yaml, write
 
-REQUEST = Request(
-    now=datetime.datetime.now(datetime.UTC), stages=tuple(stage.name for stage in pipeline.STAGES)
-)
+REQUEST = Request(now=datetime.datetime.now(datetime.UTC), steps=up.STEPS)
 EVERY_RUN = (
-    "prepare",
     "provision",
     "preflight",
     "pki",
@@ -50,13 +53,17 @@ def inventory(tmp_path):
     return load.load(write(tmp_path, "", groups))
 
 
-def decide(installed, *, without=(), request=REQUEST, **observations):
+def decide(installed, **options):
+    return decision.decide(*observe(installed, **options))
+
+
+def observe(installed, *, without=(), request=REQUEST, **observations):
     machines = tuple(machine for machine in installed.machines if machine.name not in without)
     wanted = msgspec.structs.replace(installed, machines=machines)
     recorded = {machine.name: members.from_machine(installed, machine) for machine in installed.machines}
     found = {machine.name: facts.Facts() for machine in machines}
-    observed = Observed(inventory=wanted, recorded=recorded, facts=found, **observations)
-    return decision.decide(wanted, observed, request)
+    observations.setdefault("objects", PendingObjects(is_installed=True))
+    return wanted, Observed(request=request, inventory=wanted, recorded=recorded, facts=found, **observations)
 
 
 def test_unchanged_cluster_gets_only_the_steps_of_every_run(inventory):
@@ -65,7 +72,9 @@ def test_unchanged_cluster_gets_only_the_steps_of_every_run(inventory):
 
 
 def test_observations_add_steps(inventory):
-    plan = decide(inventory, without=["w2"], may_have_addons=True, starts_encrypting=True)
+    plan = decide(
+        inventory, without=["w2"], objects=PendingObjects(may_have_addons=True), starts_encrypting=True
+    )
     assert set(plan.steps) - set(EVERY_RUN) == {"remove_machines", "encryption", "user_addons"}
     assert list(plan.disruption.removed) == ["w2"]
 
@@ -81,14 +90,14 @@ def test_answer_covers_only_the_machines_that_were_named(inventory):
 
 def test_worker_without_a_node_is_forgotten_without_a_question_or_a_drain(inventory):
     plan = decide(inventory, without=["w2"], nodes=frozenset({"cp1", "w1"}))
-    assert [member.name for member in plan.membership.already_left] == ["w2"]
+    assert [item.text.split()[0] for item in plan.cluster] == ["w2"] and not plan.departures
     assert (plan.steps, plan.refusals, plan.is_empty) == (EVERY_RUN, (), False)
 
 
 def test_all_refusals_come_together_with_the_exit_code_of_the_first(inventory):
     unreachable = Refusal(errors.MachineError(["w1: no route"], hint="start it"))
     plan = decide(inventory, without=["w2"], machine_refusals=[unreachable], loss="its disk is empty")
-    plan = decision.with_effects(plan, Effects(failure="the check has failed"))
+    plan = plan.with_effects(Effects(failure="the check has failed"))
     expected = [
         (Consent(), 3, ["w2 leaves", "w1: no route", "its disk is empty", "the check has failed"]),
         (Consent(removals=True, empty_datastore=True), 4, ["w1: no route", "the check has failed"]),
@@ -103,24 +112,31 @@ def test_all_refusals_come_together_with_the_exit_code_of_the_first(inventory):
 
 
 def test_migration_adds_steps_and_only_up_may_run_them(inventory):
-    steps, up = schedule.all_steps([CHANGE], inventory), msgspec.structs.replace(REQUEST, may_migrate=True)
-    plan = decide(inventory, request=up, migration=steps)
-    assert plan.steps == (*EVERY_RUN, *map(str, steps)) and plan.needs("pod_restarts")
+    steps, of_up = schedule.all_steps([CHANGE], inventory), msgspec.structs.replace(REQUEST, may_migrate=True)
+    plan = decide(inventory, request=of_up, migration=steps)
+    assert (plan.steps, planning.Preview(plan).migration) == (EVERY_RUN, list(map(str, steps)))
+    assert plan.needs("pod_restarts")
     resumed = decide(
-        inventory, request=up, migration=steps[1:], unfinished=record.Record(changes=(CHANGE,), step="move")
+        inventory,
+        request=of_up,
+        migration=steps[1:],
+        unfinished=record.Record(changes=(CHANGE,), step="move"),
     )
-    assert resumed.steps == tuple(map(str, steps[1:]))
+    assert (planning.Preview(resumed).stages, planning.Preview(resumed).migration) == (
+        (),
+        list(map(str, steps[1:])),
+    )
     consent.require(resumed.refusals, Consent(continuation=True))
     everything = Consent(pod_restarts=True, risks=True, downtime=True)
     with pytest.raises(kinds.MigrationNeeded):
         consent.require(decide(inventory, migration=steps).refusals, everything)
-    limited = msgspec.structs.replace(up, scope=selection.Scope(limit=frozenset({"w1"})))
+    limited = msgspec.structs.replace(of_up, scope=selection.Scope(limit=frozenset({"w1"})))
     with pytest.raises(errors.UsageError, match="several rollouts"):
         consent.require(decide(inventory, request=limited, migration=steps).refusals, everything)
 
 
 def test_previous_ports_are_closed_in_a_step_that_a_limit_postpones(inventory):
-    moving = msgspec.structs.replace(inventory, previous_gateway_ports=(80, 443))
+    moving = inventory.derive(previous_gateway_ports=(80, 443))
     assert "close_ports" in decide(moving).steps
     limited = msgspec.structs.replace(REQUEST, scope=selection.Scope(limit=frozenset({"w1"})))
     assert "close_ports" not in decide(moving, request=limited).steps
@@ -135,8 +151,9 @@ def test_control_plane_can_move_without_a_worker_but_not_the_reverse(inventory, 
         msgspec.structs.replace(inventory, machines=machines), recorded, request.scope
     )
     found = {machine.name: facts.Facts() for machine in machines}
-    plan = decision.decide(wanted, Observed(inventory=wanted, recorded=recorded, facts=found), request)
-    assert [member.name for member in plan.membership.moving] == ["cp1", "w1"]
+    observed = Observed(request=request, inventory=wanted, recorded=recorded, facts=found)
+    plan = decision.decide(wanted, observed)
+    assert [member.name for member in decision.membership_of(observed).moving] == ["cp1", "w1"]
     assert bool(plan.refusals) == is_refused
 
 
@@ -177,34 +194,33 @@ def test_restore_creates_machines_before_it_knows_whether_a_missing_worker_is_lo
 
     state = states.ClusterState(tmp_path / "state")
     members.record_members(state, inventory)
-    monkeypatch.setattr(preparation.provisioning, "provider", lambda *_: Provider())
-    monkeypatch.setattr(preparation.provisioning, "machine_specs", lambda _: ())
+    monkeypatch.setattr(provisioning, "provider", lambda *_: Provider())
+    monkeypatch.setattr(provisioning, "machine_specs", lambda _: ())
     monkeypatch.setattr(observation.drain, "list_node_members", lambda _: {})
     wanted = msgspec.structs.replace(inventory, machines=inventory.machines[:-1])
-    context = pipeline.Context(
+    context = Context(
         state=state,
         reporter=progress.SilentReporter(),
         now=REQUEST.now,
         consent=Consent(empty_datastore=is_restore),
     )
     with pytest.raises(errors.ProvisionFailed if is_restore else consent.Question):
-        preparation.provision_machines(context, pipeline.Outcome(inventory=wanted))
+        run_step("provision", context, wanted)
 
 
 def test_question_is_no_failure_and_is_asked_once(inventory, tmp_path, monkeypatch):
-    def preflight(context, outcome):
+    def preflight(context):
         consent.require(decide(inventory, without=["w2"]).refusals, context.consent)
-        return outcome
 
-    def up(given):
+    def run(given):
         reporter, state = progress.PlainReporter(log), states.ClusterState(tmp_path / "state")
-        context = pipeline.Context(state=state, reporter=reporter, now=REQUEST.now, consent=given)
-        return pipeline.run(context, inventory, (pipeline.Stage("preflight", preflight, lambda _: ""),))
+        context = Context(state=state, reporter=reporter, now=REQUEST.now, consent=given)
+        return up.run(context, inventory, (Action("preflight", preflight),))
 
     log, questions = io.StringIO(), []
     monkeypatch.setattr("sys.stdin.isatty", lambda: True)
     monkeypatch.setattr(output, "confirm", lambda text: questions.append(text) or True)
-    assert removal_prompt.asking(up, Consent()).times
+    assert execution.asking(run, Consent()).times
     assert len(questions) == 1 and "Their pods are evicted" in questions[0]
     assert "a confirmation is needed" in log.getvalue() and "failed" not in log.getvalue()
 
@@ -221,7 +237,18 @@ def test_run_that_cannot_check_the_protections_warns(inventory, tmp_path, monkey
         raise errors.VerifyError("the API did not respond")
 
     monkeypatch.setattr(observation.api_session, "run", fail)
-    observed = Observed(inventory=inventory, recorded={})
-    observed.pending.notes.append("the effect of new labels, taints and objects was not checked")
+    observed = observe(inventory, objects=PendingObjects(api_failure="it is down"))[1]
     observation._observe_protections(observed, states.ClusterState(tmp_path))
     assert not observed.software_refusals and "the API did not respond" in observed.warnings[0]
+
+
+def test_summary_counts_the_updated_packages(inventory, tmp_path, monkeypatch, capsys):
+    monkeypatch.setattr(os_updates, "run", lambda *_: {"cp1": 0, "w1": 2})
+    context = Context(
+        state=states.ClusterState(tmp_path), reporter=progress.SilentReporter(), now=REQUEST.now
+    )
+    results = run_step("os_updates", context, inventory).results
+    results.add(Changed(machines={"w1": 1}))
+    up_command._print_summary(results, context.state, inventory.machines)
+    rows = [line.split() for line in capsys.readouterr().out.splitlines() if "192.0.2." in line][:3]
+    assert {row[0]: row[-1] for row in rows} == {"cp1": "0", "w1": "3", "w2": "0"}

@@ -8,13 +8,17 @@ from typing import Any
 import pytest
 
 from kubeforge import errors, progress
-from kubeforge.commands import control_plane_replacement, installation, pipeline
+from kubeforge.change.step import Context, Results
+from kubeforge.commands import control_plane_replacement, up
+from kubeforge.commands.results import Machines
+from kubeforge.commands.steps import removals
 from kubeforge.health import verify
 from kubeforge.inventory import clouds, load, members, model
 from kubeforge.membership import removal_plan
 from kubeforge.providers import provisioning
 from kubeforge.providers.stacks import provider
 from kubeforge.state import local as states
+from tests.support.steps import run_step
 from tests.unit.kubeforge.providers.stacks.fake_stack import Stack, ignore_progress
 from tests.unit.kubeforge.providers.stacks.fake_stack import stack as stack
 
@@ -45,9 +49,7 @@ class Pipeline:
     def write(self, count: int, disk: int) -> None:
         self.path.write_text(_INVENTORY.format(count=count, disk=disk))
 
-    def run(
-        self, context: pipeline.Context, inventory: model.Inventory, stages: Any, *, packages: bool
-    ) -> pipeline.Outcome:
+    def run(self, context: Context, inventory: model.Inventory, stages: Any, **options: bool) -> Results:
         machine_provider = provisioning.provider(inventory, self.state)
         assert isinstance(machine_provider, provider.StackProvider)
         machine_provider._wait_for_login = lambda arguments, machine: None
@@ -65,20 +67,20 @@ class Pipeline:
             member.name for member in members.read(self.state).values() if "control_plane" in member.roles
         }
         self.rounds.append(" ".join(sorted(names)))
-        return pipeline.Outcome(
-            inventory=inventory, verify=verify.Result(nodes=(), checks=()), times=(("provision", 1.0),)
-        )
+        results = Results(Machines(inventory), verify.Result(nodes=(), checks=()))
+        results.times.append(("provision", 1.0))
+        return results
 
-    def up(self) -> pipeline.Outcome:
+    def up(self) -> Results:
         self.rounds.clear()
-        context = pipeline.Context(state=self.state, reporter=progress.SilentReporter(), now=None)  # type: ignore[arg-type]
+        context = Context(state=self.state, reporter=progress.SilentReporter(), now=None)  # type: ignore[arg-type]
         return control_plane_replacement.run(context, load.load(self.path), lambda: load.load(self.path))
 
 
 @pytest.fixture
 def cluster(tmp_path: Path, stack: Stack, monkeypatch: pytest.MonkeyPatch) -> Pipeline:
     fake_pipeline = Pipeline(tmp_path / "cloud.yml")
-    monkeypatch.setattr(pipeline, "run", fake_pipeline.run)
+    monkeypatch.setattr(up, "run", fake_pipeline.run)
     return fake_pipeline
 
 
@@ -89,8 +91,8 @@ def test_one_up_replaces_control_plane_and_second_up_changes_nothing(cluster: Pi
     cluster.write(count=3, disk=50)
     outcome = cluster.up()
     assert cluster.rounds == ["cp1 cp2 cp3 cp4", "cp2 cp3 cp4 cp5", "cp1 cp3 cp4 cp5", "cp1 cp4 cp5"]
-    assert outcome.times == (("provision", 4.0),)
-    assert [machine.name for machine in outcome.inventory.control_plane] == ["cp1", "cp4", "cp5"]
+    assert outcome.times == [("provision", 4.0)]
+    assert [machine.name for machine in outcome[Machines].inventory.control_plane] == ["cp1", "cp4", "cp5"]
     cluster.up()
     assert cluster.rounds == ["cp1 cp4 cp5"]
 
@@ -128,13 +130,11 @@ def test_retiring_pool_machine_publishes_updated_state(
     cluster.write(count=1, disk=40)
     cluster.up()
     cluster.path.write_text(cluster.path.read_text().replace("work, count: 1", "work, count: 0"))
-    monkeypatch.setattr(installation.drain, "drain_nodes", lambda *arguments: None)
+    monkeypatch.setattr(removals.drain, "drain_nodes", lambda *arguments: None)
     cluster_lock = FakeClusterLock(cluster.state)
-    context = pipeline.Context(
-        state=cluster.state, reporter=progress.SilentReporter(), now=None, held=cluster_lock
-    )  # type: ignore[arg-type]
-    installation.retire_machines(
-        context, pipeline.Outcome(inventory=load.load(cluster.path), leaving=("work-1",))
+    context = Context(state=cluster.state, reporter=progress.SilentReporter(), now=None, held=cluster_lock)  # type: ignore[arg-type]
+    run_step(
+        "remove_replaced", context, load.load(cluster.path), removals.Removal(leaving=(), surplus=("work-1",))
     )
     assert cluster_lock.reported_machines == [{"cp1"}]
 

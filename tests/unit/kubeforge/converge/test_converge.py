@@ -10,7 +10,7 @@ from typing import Any
 
 import yaml
 
-from kubeforge.commands.plan import model
+from kubeforge.commands import role_preview
 from kubeforge.converge import ansible, events, variables
 from kubeforge.inventory import load
 from kubeforge.software.bundle import bundles
@@ -109,7 +109,7 @@ def test_check_mode_events_become_package_file_and_restart_plan_items() -> None:
         result_event("changed", diff=[{"prepared": "etcd: restart\n"}]),
         result_event("changed", task="Something else", names=["x"]),
     ]
-    items = model.items_from_events(received)["cp1"]
+    items = role_preview.items_from_events(received)["cp1"]
     assert [(item.kind, item.text) for item in items] == [
         ("package", "etcd-server installed"),
         ("file", "/etc/etcd"),

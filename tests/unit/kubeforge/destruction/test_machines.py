@@ -7,6 +7,7 @@ import pytest
 
 from kubeforge import data_loss, errors
 from kubeforge.backups import evacuation as datastore
+from kubeforge.consent import Consent
 from kubeforge.destruction import holdings, losses, machines
 from kubeforge.inventory import members
 from kubeforge.providers import interface, provisioning
@@ -56,7 +57,7 @@ def test_recreation_under_the_same_name_needs_consent(site, action, is_allowed, 
     change, calls = interface.Change(action=action, kind="VM", name="w1", machine="w1"), []
     provider = SimpleNamespace(preview=lambda *_: [change], ensure=lambda *_: calls.append("ensure"))
     try:
-        machines.ensure(*site, provider, ignore, allows_data_loss=is_allowed)
+        machines.ensure(*site, provider, ignore, Consent(data_loss=is_allowed))
     except data_loss.Refused as refusal:
         assert "PersistentVolume db" in refusal.message and "w1 is recreated" in refusal.message
     assert calls == ["ensure"] * is_ensured
@@ -116,6 +117,6 @@ def test_copies_that_cannot_be_moved_keep_their_machine(site, monkeypatch):
     departures = [losses.Departure("cp1", "deleted")]
     assert "the copies of PVC shop/db on cp1 move" in machines.assess(*site, departures).notes[0]
     with pytest.raises(data_loss.Refused, match="cp2 lacks space") as refusal:
-        machines.clear(*site, departures, ignore, allows_data_loss=False)
+        machines.clear(*site, departures, ignore, Consent(data_loss=False))
     assert refusal.value.hint.index("free some space") < refusal.value.hint.index(data_loss.FLAG)
-    assert "data is lost" in machines.clear(*site, departures, ignore, allows_data_loss=True).warnings[0]
+    assert "data is lost" in machines.clear(*site, departures, ignore, Consent(data_loss=True)).warnings[0]

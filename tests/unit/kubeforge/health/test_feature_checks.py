@@ -3,12 +3,11 @@
 from pathlib import Path
 from typing import Any
 
-import msgspec
 import pytest
 from ansible_collections.kubeforge.machine.plugins.remote import feature_checks, function_checks
 
 from kubeforge import resources
-from kubeforge.commands import installation
+from kubeforge.commands.steps import verify as verify_step
 from kubeforge.health import features, functions, reports, service_addresses
 from kubeforge.inventory import load, model
 from kubeforge.inventory.features import description, table
@@ -84,10 +83,10 @@ def test_unhealthy_service_only_warns_if_users_can_be_the_cause(
 
 def test_only_a_plain_up_fails_for_a_dead_feature(inventory: model.Inventory, tmp_path: Path) -> None:
     state = states.ClusterState(tmp_path)
-    assert installation.checks_features(inventory, state)
-    assert not installation.checks_features(msgspec.structs.replace(inventory, is_held_back=True), state)
+    assert verify_step.checks_features(inventory, state)
+    assert not verify_step.checks_features(inventory.derive(is_held_back=True), state)
     states.write_atomic(state.adoption_file, b"{}")
-    assert not installation.checks_features(inventory, state)
+    assert not verify_step.checks_features(inventory, state)
 
 
 def test_check_passes_if_its_service_was_only_in_transition(monkeypatch: pytest.MonkeyPatch) -> None:

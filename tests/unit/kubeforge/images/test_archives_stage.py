@@ -5,11 +5,13 @@ from types import SimpleNamespace
 import pytest
 
 from kubeforge import errors
-from kubeforge.commands import installation, limited_runs, pipeline
+from kubeforge.change.step import Context
+from kubeforge.commands import limited_runs
 from kubeforge.images import loading, nodes
 from kubeforge.inventory import model
 from kubeforge.state import local as states
 from tests.support.ssh_server import SshServer
+from tests.support.steps import run_step
 from tests.unit.kubeforge.images import made
 
 
@@ -49,16 +51,17 @@ def test_damaged_archive_fails_the_run_only_after_the_machines_are_repaired(inve
     (tmp_path / "app.tar").write_bytes(b"junk" * 500)
     monkeypatch.setattr(nodes, "with_working_containerd", lambda machines, state: machines)
     notes = []
-    context = SimpleNamespace(
+    context = Context(
+        now=None,
         scope=limited_runs.Scope(),
         state=states.ClusterState(tmp_path / "state"),
         reporter=SimpleNamespace(step=print, note=notes.append),
     )
-    outcome = pipeline.Outcome(inventory=inventory, facts={"w1": SimpleNamespace(identity=True)})
-    assert installation.preload_images(context, outcome) is outcome
+    found = {"w1": SimpleNamespace(identity=True)}
+    run_step("preload_images", context, inventory, facts=found)
     assert "app.tar" in notes[0]
     with pytest.raises(errors.BundleError):
-        installation.load_images(context, outcome)
+        run_step("images", context, inventory)
     inventory.settings.dns.provider = "coredns"  # It may need the archive once cluster-dns is removed.
     with pytest.raises(errors.BundleError):
-        installation.preload_images(context, outcome)
+        run_step("preload_images", context, inventory, facts=found)

@@ -8,12 +8,14 @@ from types import SimpleNamespace
 
 import pytest
 
+from kubeforge.change.step import Context
 from kubeforge.cli import main
-from kubeforge.commands import installation, limited_runs, pipeline
+from kubeforge.commands import limited_runs
 from kubeforge.images import archives, loading, pushed
 from kubeforge.inventory import load
 from kubeforge.state import local as states
 from tests.support.ssh_server import SshServer
+from tests.support.steps import run_step
 from tests.unit.kubeforge.images import made
 
 _CTR = """#!/bin/sh
@@ -144,14 +146,15 @@ def send_at_up(site: Path) -> list[str]:
     """Run the stage of `up`, and return its notes."""
     inventory = load.load(site / "inventory.yml")
     notes: list[str] = []
-    context = SimpleNamespace(
+    context = Context(
+        now=None,
         scope=limited_runs.Scope(),
         state=states.ClusterState.for_inventory(inventory.path, "shop"),
         reporter=SimpleNamespace(step=print, note=notes.append),
     )
     (site / "sent.tar").unlink(missing_ok=True)
     (site / "labels").unlink(missing_ok=True)
-    installation.load_images(context, pipeline.Outcome(inventory=inventory))
+    run_step("images", context, inventory)
     return notes
 
 

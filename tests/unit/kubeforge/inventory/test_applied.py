@@ -165,7 +165,7 @@ def test_restore_does_not_bring_the_protections_that_up_has_yet_to_check(state, 
     """The record is that of release 0.7.0, and the inventory has an exception that `up` has asked for."""
     gateway = {"enabled": True, "nginx_class": True}
     wanted = up(state, inventory({"gateway": gateway | {"host_namespaces": {"a.test": ["blog", "shop"]}}}))
-    assert hold_back(state, wanted).inventory == msgspec.structs.replace(wanted, is_held_back=True)
+    assert hold_back(state, wanted).inventory == wanted.derive(is_held_back=True)
     file = state.journal_dir / "applied.json"
     record = {key: json.loads(file.read_text())[key] for key in ("machines", "digests", "is_finished")}
     recorded = {"gateway.enabled": True, "gateway.nginx_class": True, "gateway.restrict_auth_urls": True}

@@ -6,7 +6,7 @@ from xml.etree import ElementTree
 import pytest
 
 from kubeforge.cli import main
-from kubeforge.commands.plan import topology
+from kubeforge.commands import topology
 from kubeforge.inventory import load
 
 SHIPPED = Path(__file__).parents[4] / "inventories"

@@ -5,8 +5,9 @@ import datetime
 import pytest
 
 from kubeforge import errors, progress
-from kubeforge.commands import address_changes
-from kubeforge.commands.context import Context, Outcome
+from kubeforge.change.step import Context
+from kubeforge.commands.results import Machines
+from kubeforge.commands.steps import moves
 from kubeforge.inventory import members
 from kubeforge.membership import etcd_peers
 from kubeforge.pki import issuing as pki
@@ -40,7 +41,7 @@ def peers(directory, holders):
     unit, data = "own_units=/etc/systemd/system/etcd.service\n", "settings=etcd /var/lib/etcd\n"
     found = {name: facts.parse(unit + data * (name in holders)) for name in NAMES}
     context = Context(state=state, reporter=progress.SilentReporter(), now=NOW)
-    return address_changes._peers(context, Outcome(inventory=cluster, facts=found))
+    return moves._peers(context, Machines(cluster, found))
 
 
 def test_a_minority_of_the_data_is_not_taken_for_the_newest(tmp_path, calls):

@@ -1,18 +1,23 @@
 """Which machines are removed, in which order, and which removals the cluster would not survive."""
 
-import datetime
 from pathlib import Path
 
 import msgspec
 import pytest
 
-from kubeforge.change import consent
-from kubeforge.commands.decisions import decision, observation
+from kubeforge import consent, errors
+from kubeforge.commands import decision, observation, up
+from kubeforge.consent import Consent
 from kubeforge.inventory import members, model
 from kubeforge.membership import quorum_check, removal_plan
 from kubeforge.state import local as states
 from kubeforge.workloads import drain
 from tests.unit.kubeforge.membership.inventories import inventory
+
+
+def plan_from_records(wanted, state):
+    request = observation.Request(now=None, steps=up.STEPS)
+    return decision.decide(wanted, observation.observe_records(wanted, state, request))
 
 
 def members_of(before: model.Inventory) -> dict[str, members.Member]:
@@ -82,11 +87,8 @@ def test_a_role_change_is_confirmed_although_a_new_address_may_still_rule_it_out
     members.record_members(state, inventory(tmp_path, "c1", "c2", "c3", "w1"))
     new = inventory(tmp_path, "c1", "c3", "w1:control_plane", addresses={"c3": 8})
     assert not removal_plan.removal_problems(new, members.read(state), {"c3"})
-    request = observation.Request(now=datetime.datetime.now(datetime.UTC), stages=())
-    plan = decision.decide(new, observation.observe_records(new, state, request), request)
-    questions = [refusal for refusal in plan.refusals if refusal.unless == "removals"]
-    with pytest.raises(consent.Question, match="w1 leaves and rejoins"):
-        consent.require(questions, consent.Consent())
+    with pytest.raises(errors.ConfigError, match="w1 leaves and rejoins"):
+        consent.require(plan_from_records(new, state).refusals, Consent())
 
 
 @pytest.mark.parametrize(
@@ -163,6 +165,16 @@ def test_cluster_members_stay_in_state_until_removed(tmp_path: Path) -> None:
     assert list(members.read(state)) == ["c1", "w1", "w2"]
     members.remove_members(state, ["w2"])
     assert list(members.read(state)) == ["c1", "w1"]
+
+
+def test_plan_lists_machines_that_leave_cluster(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr(observation.drain, "list_node_members", lambda _: {})
+    state = states.ClusterState(tmp_path / "state")
+    members.record_members(state, inventory(tmp_path, "c1", "w1", "w2"))
+    (item,) = [
+        it for it in plan_from_records(inventory(tmp_path, "c1", "w1"), state).cluster if it.kind == "machine"
+    ]
+    assert item.text == "w2 leaves the cluster: it is no longer in the inventory"
 
 
 def test_sole_etcd_member_cannot_change_address_while_others_join(tmp_path: Path) -> None:

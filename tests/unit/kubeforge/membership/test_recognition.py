@@ -8,10 +8,9 @@ import pytest
 
 from control_plane.api.node_credentials import Revocation
 from kubeforge import errors, progress
-from kubeforge.change.consent import Consent
-from kubeforge.commands import preparation
-from kubeforge.commands.context import Context, Outcome
-from kubeforge.commands.plan import preview as plan
+from kubeforge.change.step import Context
+from kubeforge.commands import plan
+from kubeforge.consent import Consent
 from kubeforge.converge import firewall, selection
 from kubeforge.inventory import load, members
 from kubeforge.membership import machine_identity, recognition
@@ -24,6 +23,7 @@ from kubeforge.ssh import masters
 from kubeforge.state import identity, revocations
 from kubeforge.state import local as states
 from tests.support.ssh_server import SshServer
+from tests.support.steps import run_step
 
 NOW = datetime.datetime.now(datetime.UTC)
 INVENTORY = """
@@ -205,16 +205,16 @@ def test_new_machines_take_over_only_when_asked_and_keep_the_cas(site, name, mon
     monkeypatch.setattr(firewall, "grouped_lockout_warnings", lambda *_: [])
     context = Context(state=site.state, reporter=progress.SilentReporter(), now=NOW)
     with pytest.raises(errors.StateError, match="replaced by new ones"):
-        preparation.check_machines(context, Outcome(inventory=inventory))
+        run_step("preflight", context, inventory)
     assert len(members.read(site.state)) == 3
 
     ca = (site.state.pki_dir / "ca.crt").read_text()
     context = msgspec.structs.replace(context, consent=Consent(empty_datastore=True))
     limited = msgspec.structs.replace(context, scope=selection.Scope(limit=frozenset({name})))
     with pytest.raises(errors.UsageError, match="--limit cannot be used"):
-        preparation.check_machines(limited, Outcome(inventory=inventory))
+        run_step("preflight", limited, inventory)
     assert len(members.read(site.state)) == 3
-    preparation.check_machines(context, Outcome(inventory=inventory))
+    run_step("preflight", context, inventory)
     pki.run(inventory, site.state, NOW)
     assert not members.read(site.state) and (site.state.pki_dir / "ca.crt").read_text() == ca
     pinned = [line.split()[0] for line in site.state.known_hosts.read_text().splitlines()]

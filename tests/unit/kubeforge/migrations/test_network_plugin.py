@@ -7,6 +7,7 @@ import pytest
 
 from kubeforge import errors
 from kubeforge.config import network_plugins
+from kubeforge.consent import Consent
 from kubeforge.converge import firewall
 from kubeforge.inventory import model
 from kubeforge.inventory.features import network as network_features
@@ -216,5 +217,5 @@ def test_pdb_of_pods_that_cannot_move_blocks_the_change(
     inventory = load_inventory(tmp_path, network={"plugin": "flannel"})
     problems = "".join(checks.problems("kubeforge", inventory, cluster, []))
     assert ("PodDisruptionBudget shop/web" in problems) == ("--allow-downtime" in problems) == is_blocked
-    inventory = msgspec.structs.replace(inventory, allows_downtime=True)
-    assert "PodDisruptionBudget" not in "".join(checks.problems("kubeforge", inventory, cluster, []))
+    given = Consent(downtime=True)
+    assert "PodDisruptionBudget" not in "".join(checks.problems("kubeforge", inventory, cluster, [], given))

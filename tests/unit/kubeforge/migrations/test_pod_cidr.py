@@ -4,14 +4,13 @@ import ipaddress
 import random
 import subprocess
 
-import msgspec
 import pytest
 
 from control_plane.api import node_addresses
 from control_plane.node.network import bgp, cni_configuration, ipsec, wireguard
 from kubeforge.backups import restored_nodes
 from kubeforge.converge import http_proxy, pod_networks
-from kubeforge.migrations import interface, kinds, pod_cidr_checks, schedule
+from kubeforge.migrations import interface, kinds, pod_cidr, pod_cidr_checks, schedule
 from kubeforge.migrations.pod_cidr_ranges import Target
 from kubeforge.preflight import facts, host_network, immutable_settings
 from kubeforge.ssh import shell
@@ -27,8 +26,11 @@ def members(mask="24", **more):
     return {"cp1": facts.Facts(flags=flags, pod_ranges=("10.244.1.0/24",), **more)}
 
 
-def change_to(inventory, running):
-    old, new = KIND.running(inventory, running), KIND.wanted(inventory)
+def change_to(inventory, running, resizes_nodes=False):
+    old, new = (
+        pod_cidr.PodCidr(resizes_nodes=resizes_nodes).running(inventory, running),
+        KIND.wanted(inventory),
+    )
     return interface.Change(kind="pod_cidr", old=old, new=new) if old and old != new else None
 
 
@@ -54,8 +56,8 @@ def node(name, *cidrs, previous=()):
     ],
 )
 def test_only_new_node_ranges_restart_pods(tmp_path, settings, has_flag, restarts):
-    inventory = msgspec.structs.replace(load_inventory(tmp_path, **settings), allows_pod_restarts=has_flag)
-    change = change_to(inventory, members())
+    inventory = load_inventory(tmp_path, **settings)
+    change = change_to(inventory, members(), resizes_nodes=has_flag)
     assert (change and [step.restarts_pods for step in KIND.steps(change, inventory)]) == restarts
 
 
@@ -63,7 +65,7 @@ def test_mask_size_that_reached_only_new_nodes_warns_and_can_be_applied_later(tm
     inventory, running = load_inventory(tmp_path, node_cidr_mask_size=25), members(mask="25")
     [warning] = immutable_settings.mask_size_warnings(inventory, running)
     assert "--allow-pod-restarts" in warning
-    change = change_to(msgspec.structs.replace(inventory, allows_pod_restarts=True), running)
+    change = change_to(inventory, running, resizes_nodes=True)
     assert str(change) == "node_cidr_mask_size from 24 to 25"
     assert not list(immutable_settings.mask_size_warnings(load_inventory(tmp_path), running))
 
@@ -73,7 +75,7 @@ def test_mask_size_that_component_flags_decide_is_left_alone(tmp_path, flag):
     settings = {"component_flags": {"kube-controller-manager": flag}, "node_cidr_mask_size": 26}
     inventory, running = load_inventory(tmp_path, **settings), members(mask="25")
     assert not list(immutable_settings.mask_size_warnings(inventory, running))
-    assert not change_to(msgspec.structs.replace(inventory, allows_pod_restarts=True), running)
+    assert not change_to(inventory, running, resizes_nodes=True)
 
 
 def test_facts_have_the_mask_sizes_and_the_ranges_of_a_node(tmp_path):

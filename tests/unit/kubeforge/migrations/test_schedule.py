@@ -7,10 +7,12 @@ import msgspec
 import pytest
 
 from kubeforge import errors, progress
-from kubeforge.change.consent import Consent
+from kubeforge.change.step import Action, Context
 from kubeforge.cli import common, rollback, rotate
-from kubeforge.commands import migration, pipeline
+from kubeforge.commands import migration, up
+from kubeforge.commands.results import Machines
 from kubeforge.config import api_endpoint
+from kubeforge.consent import Consent
 from kubeforge.converge import firewall, selection
 from kubeforge.inventory import example_addresses
 from kubeforge.migrations import interface, kinds, record, schedule
@@ -149,19 +151,17 @@ def find_change_of_services(monkeypatch):
     monkeypatch.setattr(checks, "problems", lambda *_: [])
     monkeypatch.setattr(example_addresses, "reject_example_addresses", lambda _: None)
     monkeypatch.setattr(firewall, "grouped_lockout_warnings", lambda *_: [])
-    monkeypatch.setattr(kinds, "find_changes", lambda *_: ((SERVICES,), {}))
+    monkeypatch.setattr(kinds, "find_changes", lambda *_, **__: ((SERVICES,), {}))
     monkeypatch.setattr(pki, "issue_admin_kubeconfigs", lambda *_: None)
     for name in ("problems", "risks"):
         monkeypatch.setattr(type(kinds.KINDS["service_cidr"]), name, lambda *_: ())
 
 
 @pytest.fixture
-def interrupted(tmp_path) -> pipeline.Context:
+def interrupted(tmp_path) -> Context:
     state = states.ClusterState(tmp_path / "state")
     record.write(state, record.Record(changes=(SERVICES,), step="move"))
-    return pipeline.Context(
-        state=state, reporter=progress.SilentReporter(), now=datetime.datetime.now(datetime.UTC)
-    )
+    return Context(state=state, reporter=progress.SilentReporter(), now=datetime.datetime.now(datetime.UTC))
 
 
 def test_record_reaches_other_admin_hosts_and_stops_other_commands(tmp_path, interrupted) -> None:
@@ -170,7 +170,7 @@ def test_record_reaches_other_admin_hosts_and_stops_other_commands(tmp_path, int
     archive.replace_shared_files(other, archive.unpack_archive(packed, ""), sealed=False)
     assert f"service_cidr from {OLD} to {NEW}" in record.describe(other)
     with pytest.raises(errors.StateError, match="is not finished"):
-        pipeline.run(interrupted, load_inventory(tmp_path))
+        up.run(interrupted, load_inventory(tmp_path))
 
 
 @pytest.mark.parametrize(("cidr", "consent"), [(NEW, Consent()), (OLD, STARTED)])
@@ -201,11 +201,11 @@ def test_commands_stop_before_they_change_anything(tmp_path, interrupted, monkey
 def test_restore_can_install_machines_during_a_migration(tmp_path, interrupted) -> None:
     wanted = load_inventory(tmp_path, service_cidr=OLD)
     inventory = schedule.current_inventory(record.read(interrupted.state), wanted)
-    assert list(map(str, pipeline.run(interrupted, inventory, ()).inventory.service_cidrs)) == [OLD, NEW]
+    assert list(map(str, up.run(interrupted, inventory, ())[Machines].inventory.service_cidrs)) == [OLD, NEW]
 
 
 def test_follow_ups_are_reported_if_the_last_rollout_fails(tmp_path, interrupted, monkeypatch) -> None:
-    def fail(context, outcome):
+    def fail(context):
         raise errors.VerifyError("an add-on is broken")
 
     record.write(interrupted.state, record.Record(changes=(API,), step="remove"))
@@ -214,7 +214,7 @@ def test_follow_ups_are_reported_if_the_last_rollout_fails(tmp_path, interrupted
     output = io.StringIO()
     context = msgspec.structs.replace(interrupted, reporter=progress.PlainReporter(output))
     with pytest.raises(errors.VerifyError):
-        migration.run(context, load_inventory(tmp_path), None, (pipeline.Stage("verify", fail, str),))
+        migration.run(context, load_inventory(tmp_path), None, (Action("verify", fail),))
     assert "--server=https://10.88.0.9:6443" in output.getvalue()
 
 
@@ -234,7 +234,7 @@ def test_follow_ups_are_reported_if_a_later_change_stops(
     output = io.StringIO()
     context = msgspec.structs.replace(interrupted, reporter=progress.PlainReporter(output), consent=STARTED)
     inventory = load_inventory(tmp_path, service_cidr=NEW)
-    stages = tuple(stage for stage in pipeline.STAGES if stage.name in ("preflight", "verify"))
+    stages = tuple(stage for stage in up.STEPS if stage.name in ("preflight", "verify"))
     with pytest.raises(errors.KubeforgeError, match="is down" if is_recorded else "restarts pods"):
         migration.run(context, inventory, None, stages)
     assert output.getvalue().count("--server=https://10.88.0.9:6443") == 1
@@ -260,7 +260,7 @@ def test_every_step_has_a_backup_that_fits_it(tmp_path, interrupted, monkeypatch
     monkeypatch.setattr(
         migration.control_plane_replacement,
         "run",
-        lambda context, inventory, *_, **__: pipeline.run(context, inventory, ()),
+        lambda context, inventory, *_, **__: up.run(context, inventory, ()),
     )
     migration.run(msgspec.structs.replace(interrupted, consent=ANY), wanted, None)
     assert saved == [("connect", "during"), ("switch", "during"), ("remove", "after")]
@@ -277,7 +277,7 @@ def test_new_admin_host_uses_the_address_that_the_machines_have(tmp_path) -> Non
 
 
 def test_limit_is_refused(tmp_path, interrupted) -> None:
-    context = pipeline.Context(
+    context = Context(
         state=interrupted.state,
         reporter=interrupted.reporter,
         consent=ANY,
@@ -291,16 +291,16 @@ def test_limit_is_refused(tmp_path, interrupted) -> None:
 def test_add_ons_are_applied_before_a_migration_starts(tmp_path, monkeypatch) -> None:
     inventory, runs = load_inventory(tmp_path, service_cidr=NEW), []
 
-    def run(context, variant, load, stages, **options):
+    def run(context, variant, load, stages=up.STEPS, **options):
         runs.append((str(variant.settings.service_cidr), stages[-1].name))
         if runs[1:]:
             raise InterruptedError
-        return pipeline.run(context, variant, tuple(stage for stage in stages if stage.name != "provision"))
+        return up.run(context, variant, tuple(it for it in stages if it.name != "provision"), **options)
 
     monkeypatch.setattr(migration.control_plane_replacement, "run", run)
     find_change_of_services(monkeypatch)
     state, now = states.ClusterState(tmp_path / "state"), datetime.datetime.now(datetime.UTC)
-    context = pipeline.Context(state=state, reporter=progress.SilentReporter(), now=now, consent=ANY)
+    context = Context(state=state, reporter=progress.SilentReporter(), now=now, consent=ANY)
     with pytest.raises(InterruptedError):
         migration.run(context, inventory, lambda: inventory)
     assert runs[1] == (OLD, "backup")

@@ -9,7 +9,10 @@ import yaml
 from control_plane.apiserver.authorization import rules
 from control_plane.apiserver.authorization.bootstrap_policy import cluster_roles, controller_roles
 from kubeforge import errors, resources
-from kubeforge.commands import context, installation
+from kubeforge.change.step import Context
+from kubeforge.commands import roles
+from kubeforge.commands.results import Machines
+from kubeforge.commands.steps import converge as converge_step
 from kubeforge.converge import playbooks as converge
 from kubeforge.converge import variables
 from kubeforge.inventory import load
@@ -175,13 +178,12 @@ def test_versions_of_each_rollout(inventory, tmp_path, monkeypatch, clients, ser
         rollouts.append((current[API].version, current["kubelet"].version))
         return converge.Result(changed={"cp1": 1})
 
-    monkeypatch.setattr(installation, "_roll_out_roles", roll_out)
-    outcome = context.Outcome(
-        inventory=cluster,
-        facts={name: facts.Facts(programs=programs[name]) for name in programs},
-        software=software.Changes(switch=plan(cluster, programs)),
+    monkeypatch.setattr(roles, "roll_out", roll_out)
+    context = Context(state=state, reporter=None, now=None).with_results(
+        software.Changes(switch=plan(cluster, programs))
     )
-    installation._roll_out_in_phases(context.Context(state=state, reporter=None, now=None), outcome)
+    found = {name: facts.Facts(programs=programs[name]) for name in programs}
+    converge_step._roll_out_in_phases(context, Machines(cluster, found))
     assert rollouts == expected
 
 

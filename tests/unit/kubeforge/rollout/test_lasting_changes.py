@@ -1,6 +1,5 @@
 """A rollback is refused if it would bring back addresses or networks that the cluster has left."""
 
-import msgspec
 import pytest
 
 from kubeforge import errors
@@ -21,7 +20,7 @@ def roll_back_after(tmp_path, monkeypatch):
         groups = inventories.host_group_yaml("control_plane", "192.0.2.11")
         inventory = load.load(inventories.write(tmp_path, f"pod_cidr: {pod_cidr}", groups))
         inventory, state = (
-            msgspec.structs.replace(inventory, migration=migration),
+            inventory.derive(migration=migration),
             states.ClusterState(tmp_path),
         )
         fact = facts.Facts(former=former, flags={"cluster-cidr": "10.128.0.0/16"})

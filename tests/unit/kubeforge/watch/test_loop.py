@@ -11,7 +11,9 @@ import msgspec
 import pytest
 
 from kubeforge import errors, progress
-from kubeforge.commands import pipeline
+from kubeforge.change.step import Context, Results
+from kubeforge.commands import up
+from kubeforge.commands.results import Machines
 from kubeforge.config import cloud, schema
 from kubeforge.config.pod_network import NetworkSettings
 from kubeforge.inventory import clouds, load, members, model, pool_sizes
@@ -40,7 +42,7 @@ class World:
         monkeypatch.setattr(observations, "ready", self._ready)
         monkeypatch.setattr(observations, "machines_now", lambda *_: self.broken)
         monkeypatch.setattr(observations, "answers", lambda *_: False)
-        monkeypatch.setattr(pipeline, "run", self._up)
+        monkeypatch.setattr(up, "run", self._up)
         monkeypatch.setattr(loop.remote_state, "refresh_local_state", lambda *_: ())
 
     def watch(self, *, report: bool = False) -> loop.Watch:
@@ -58,19 +60,18 @@ class World:
         return dict.fromkeys(("cp1", "w1"), True)
 
     @contextlib.contextmanager
-    def _working(self, inventory: model.Inventory, state: states.ClusterState) -> Iterator[pipeline.Context]:
-        yield pipeline.Context(
+    def _working(self, inventory: model.Inventory, state: states.ClusterState) -> Iterator[Context]:
+        yield Context(
             state=state, reporter=progress.SilentReporter(), now=datetime.datetime.now(datetime.UTC)
         )
 
     def _up(
         self,
-        context: pipeline.Context,
+        context: Context,
         inventory: model.Inventory,
-        stages: tuple[pipeline.Stage, ...],
-        *,
-        packages: bool,
-    ) -> pipeline.Outcome:
+        stages: up.Steps,
+        **options: bool,
+    ) -> Results:
         self.up_count += 1
         if self.fails_late:
             members.record_members(context.state, inventory)
@@ -82,7 +83,7 @@ class World:
             clouds.write_outputs(context.state, cloud_outputs(inventory))
         members.remove_members(context.state, members.read(context.state))
         members.record_members(context.state, inventory)
-        return pipeline.Outcome(inventory=inventory)
+        return Results(Machines(inventory))
 
     def write_cloud_inventory(self, pool: str, count: int) -> None:
         self.path.write_text(
@@ -288,11 +289,11 @@ def test_repair_does_not_apply_inventory_that_removes_most_machines(world: World
 def test_change_that_is_saved_during_a_run_is_applied_afterwards(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def edit_and_run(*arguments: Any, **options: Any) -> pipeline.Outcome:
+    def edit_and_run(*arguments: Any, **options: Any) -> Results:
         write(world.path.parent, "metrics_server: false", HOSTS)
         return world._up(*arguments, **options)
 
-    monkeypatch.setattr(pipeline, "run", edit_and_run)
+    monkeypatch.setattr(up, "run", edit_and_run)
     assert world.count_runs(world.watch()) == 2
 
 

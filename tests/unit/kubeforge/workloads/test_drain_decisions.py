@@ -1,7 +1,5 @@
 """Which pods a drain evicts and waits for, which errors stop it, and which Nodes are deleted."""
 
-from types import SimpleNamespace
-
 import pytest
 
 from control_plane.api.errors import StatusError
@@ -9,14 +7,13 @@ from control_plane.api.resources import DEPLOYMENTS, NODES, POD_DISRUPTION_BUDGE
 from control_plane.client.config import ClientConfig
 from control_plane.client.rest import Unavailable
 from kubeforge import api_session, errors, waiting
+from kubeforge.consent import Consent
 from kubeforge.inventory import members
 from kubeforge.state import local as states
 from kubeforge.workloads import drain
 from tests.support import builders
 from tests.support.virtual_time import VirtualClock
 from tests.unit.control_plane.controller_manager.world import World
-
-INVENTORY = SimpleNamespace(allows_downtime=False, api_url="https://api.example")
 
 
 def pod_on_w1(name, namespace, **fields):
@@ -127,7 +124,7 @@ def owned_by(kind, controller):
 )
 def test_drain_leaves_static_finished_and_daemonset_pods(server, state, fields, is_evicted):
     server.store(PODS, pod_on_w1("p", "ns", **fields))
-    drain.drain_nodes(INVENTORY, state, ["gone", "w1"], server.report)
+    drain.drain_nodes(state, ["gone", "w1"], server.report)
     assert bool(server.evicted) == is_evicted
     assert server.find(NODES, "w1", "")["spec"] == {"unschedulable": True}
 
@@ -139,7 +136,7 @@ def test_drain_leaves_static_finished_and_daemonset_pods(server, state, fields, 
 def test_drain_ignores_terminating_pods_only_on_unreachable_nodes(server, state, ready, deleting, is_awaited):
     server.add_node("w1", ready)
     server.store(PODS, pod_on_w1("p", "ns", deleting=deleting))
-    drain.drain_nodes(INVENTORY, state, ["w1"], server.report)
+    drain.drain_nodes(state, ["w1"], server.report)
     assert (server.names(PODS) == []) == is_awaited
 
 
@@ -157,7 +154,7 @@ def test_drain_ignores_terminating_pods_only_on_unreachable_nodes(server, state,
 def test_only_blocked_evictions_are_retried(server, state, response, reason, requests):
     server.store(PODS, pod_on_w1("p", "ns"))
     server.responses = [response]
-    drain.drain_nodes(INVENTORY, state, ["w1"], server.report)
+    drain.drain_nodes(state, ["w1"], server.report)
     assert f"draining, 1 pod left; ns/p: {reason}" in server.progress
     assert len(server.evicted) == requests
 
@@ -165,7 +162,7 @@ def test_only_blocked_evictions_are_retried(server, state, response, reason, req
 def test_pods_of_different_workloads_are_evicted_at_once(server, state):
     for name in "pq":
         server.store(PODS, pod_on_w1(name, "ns"))
-    drain.drain_nodes(INVENTORY, state, ["w1"], server.report)
+    drain.drain_nodes(state, ["w1"], server.report)
     assert server.progress == ["cordoning", "draining, 2 pods left; ns/p: it was evicted"]
 
 
@@ -173,7 +170,7 @@ def test_other_errors_stop_the_drain(server, state):
     server.store(PODS, pod_on_w1("p", "ns"))
     server.responses = [StatusError(403, "", "denied")]
     with pytest.raises(errors.VerifyError, match="draining w1: the API rejected a request: denied"):
-        drain.drain_nodes(INVENTORY, state, ["w1"], server.report)
+        drain.drain_nodes(state, ["w1"], server.report)
 
 
 def test_drain_outlasts_a_temporary_error_but_not_a_lasting_outage(server, state):
@@ -181,7 +178,7 @@ def test_drain_outlasts_a_temporary_error_but_not_a_lasting_outage(server, state
     server.final_error = Unavailable("refused")
     server.responses = [Unavailable("reset"), server.final_error]
     with pytest.raises(errors.VerifyError, match=r"draining w1: the API at .* is unavailable: refused"):
-        drain.drain_nodes(INVENTORY, state, ["w1"], server.report)
+        drain.drain_nodes(state, ["w1"], server.report)
 
 
 def add_controller(server, resource, name, spec, *owners):
@@ -210,7 +207,7 @@ def test_drain_takes_no_second_replica_until_the_first_is_back_also_in_a_later_r
         with pytest.raises(
             errors.VerifyError, match=r"within 5 s.*\nns/b: ReplicaSet web in ns has to recover"
         ):
-            drain.drain_nodes(INVENTORY, state, ["w1", "w2"], server.report, timeout=5)
+            drain.drain_nodes(state, ["w1", "w2"], server.report, timeout=5)
     assert server.evicted == ["a"]
 
 
@@ -218,27 +215,27 @@ def test_drain_does_not_end_before_its_workloads_have_recovered(server, state):
     add_replicas(server, {"a": "w1"}, desired=1)
     for _ in range(2):
         with pytest.raises(errors.VerifyError, match="its controller has not created a new pod") as stop:
-            drain.drain_nodes(INVENTORY, state, ["w1"], server.report, timeout=5)
+            drain.drain_nodes(state, ["w1"], server.report, timeout=5)
     assert "the removal then deletes the volumes" in stop.value.hint
     server.add_node("w2")
-    drain.drain_nodes(INVENTORY, state, ["w2"], server.report, timeout=5)
+    drain.drain_nodes(state, ["w2"], server.report, timeout=5)
 
 
 def test_next_wave_waits_for_the_pod_that_needed_the_last_one(server, state):
     server.add_node("w2")
     add_replicas(server, {"a": "w1", "b": "w2", "c": "w3"}, desired=3)
     server.replaces_on = ""
-    drain.drain_nodes(INVENTORY, state, ["w1"], server.report, nodes_return=True)
+    drain.drain_nodes(state, ["w1"], server.report, nodes_return=True)
     server.store(PODS, server.find(PODS, "a+") | {"spec": {"nodeName": "w1"}, "status": {}})
     with pytest.raises(errors.VerifyError, match=r"has to recover first: a\+ is not ready"):
-        drain.drain_nodes(INVENTORY, state, ["w2"], server.report, nodes_return=True)
+        drain.drain_nodes(state, ["w2"], server.report, nodes_return=True)
     assert server.evicted == ["a"]
 
 
 def test_drain_evicts_the_last_ready_pod_in_the_end_if_downtime_is_allowed(server, state):
     add_replicas(server, {"a": "w1", "b": "w1"})
-    inventory = SimpleNamespace(allows_downtime=True)
-    drain.drain_nodes(inventory, state, ["w1"], server.report, timeout=20)
+    given = Consent(downtime=True)
+    drain.drain_nodes(state, ["w1"], server.report, given, timeout=20)
     assert server.evicted == ["a", "b"]
 
 
@@ -252,7 +249,7 @@ def test_drain_evicts_the_last_ready_pod_in_the_end_if_downtime_is_allowed(serve
 def test_drain_evicts_a_pod_when_waiting_would_not_help(server, state, nodes, desired):
     add_replicas(server, nodes, desired=desired)
     server.replaces_on = "w2"
-    drain.drain_nodes(INVENTORY, state, ["w1"], server.report)
+    drain.drain_nodes(state, ["w1"], server.report)
     assert server.evicted == ["a"]
 
 
@@ -262,25 +259,25 @@ def test_drain_keeps_the_last_ready_pod_of_a_deployment_during_its_rollout(serve
     add_replicas(server, {"a": "w1"}, deployment, desired=1, replica_set="old")
     add_replicas(server, {"b": "w1"}, deployment, desired=1, replica_set="new")
     with pytest.raises(errors.VerifyError, match="ns/b: Deployment web in ns has to recover first"):
-        drain.drain_nodes(INVENTORY, state, ["w1"], server.report, timeout=5)
+        drain.drain_nodes(state, ["w1"], server.report, timeout=5)
     assert server.evicted == ["a"]
 
 
 def test_removal_keeps_the_last_ready_pod_if_the_others_fit_on_no_node(server, state):
     add_replicas(server, {"a": "w1", "b": ""})
     with pytest.raises(errors.VerifyError, match="ns/a: it is the last ready pod"):
-        drain.drain_nodes(INVENTORY, state, ["w1"], lambda *_: None)
+        drain.drain_nodes(state, ["w1"], lambda *_: None)
     assert not server.evicted
-    drain.drain_nodes(SimpleNamespace(allows_downtime=True), state, ["w1"], server.report)
+    drain.drain_nodes(state, ["w1"], server.report, Consent(downtime=True))
     assert server.evicted == ["a"]
 
 
 def test_next_wave_lets_the_scheduler_place_the_pods_that_waited_for_the_last_one(server, state):
     add_replicas(server, {"a": "w1", "b": ""})
     with pytest.raises(errors.VerifyError, match="ns/a: it is the last ready pod"):
-        drain.drain_nodes(INVENTORY, state, ["w1"], server.report, timeout=5, nodes_return=True)
+        drain.drain_nodes(state, ["w1"], server.report, timeout=5, nodes_return=True)
     assert not server.evicted
-    drain.drain_nodes(INVENTORY, state, ["w1"], lambda *_: None, nodes_return=True)
+    drain.drain_nodes(state, ["w1"], lambda *_: None, nodes_return=True)
     assert server.evicted == ["a"]
 
 
@@ -293,7 +290,7 @@ def returning_pods(server):
 @pytest.mark.parametrize(("nodes", "desired"), [({"a": "w1"}, 1), ({"a": "w1", "b": "w2"}, 2)])
 def test_drain_ends_although_a_replacement_returns_to_the_node(server, state, returning_pods, nodes, desired):
     add_replicas(server, nodes, desired=desired)
-    drain.drain_nodes(INVENTORY, state, ["w1"], server.report)
+    drain.drain_nodes(state, ["w1"], server.report)
     assert server.evicted == ["a"]
     assert "ns/a+ replaced an evicted pod on the same node, and stays" in server.progress
 
@@ -303,9 +300,9 @@ def test_returning_replacements_do_not_stay_if_the_workload_has_no_other_ready_p
 ):
     add_replicas(server, {"a": "w1", "b": "w1"})
     with pytest.raises(errors.VerifyError, match=r"ns/[ab]\+*: it returned to the node although"):
-        drain.drain_nodes(INVENTORY, state, ["w1"], server.report, timeout=5)
+        drain.drain_nodes(state, ["w1"], server.report, timeout=5)
     server.progress.clear()
-    drain.drain_nodes(SimpleNamespace(allows_downtime=True), state, ["w1"], server.report, timeout=10)
+    drain.drain_nodes(state, ["w1"], server.report, Consent(downtime=True), timeout=10)
 
 
 @pytest.mark.parametrize("allows_downtime", [False, True])
@@ -321,13 +318,13 @@ def test_returning_replacements_do_not_stay_if_a_pdb_counts_on_them(
     add_replicas(server, {"a": "w1", "b": "w1", "c": "w2"}, desired=3)
     protect("web", 2)
     protect("other", 5)
-    inventory = SimpleNamespace(allows_downtime=allows_downtime)
+    given = Consent(downtime=allows_downtime)
     with pytest.raises(
         errors.VerifyError, match=r"ns/[ab]\+*: it returned .* PodDisruptionBudget web needs it"
     ):
-        drain.drain_nodes(inventory, state, ["w1"], server.report, timeout=5)
+        drain.drain_nodes(state, ["w1"], server.report, given, timeout=5)
     protect("web", 1)
-    drain.drain_nodes(inventory, state, ["w1"], server.report, timeout=5)
+    drain.drain_nodes(state, ["w1"], server.report, given, timeout=5)
 
 
 def test_returning_replacements_do_not_stay_if_they_are_all_that_a_rollout_has(server, state, returning_pods):
@@ -336,15 +333,15 @@ def test_returning_replacements_do_not_stay_if_they_are_all_that_a_rollout_has(s
     add_replicas(server, {"a": "w1"}, deployment, desired=1, replica_set="old")
     add_replicas(server, {"b": "w1"}, deployment, desired=1, replica_set="new")
     with pytest.raises(errors.VerifyError, match="it returned to the node although"):
-        drain.drain_nodes(INVENTORY, state, ["w1"], server.report, timeout=5)
+        drain.drain_nodes(state, ["w1"], server.report, timeout=5)
 
 
 def test_control_plane_node_is_drained_only_on_request(server, state):
     server.add_node("cp1", labels={"node-role.kubernetes.io/control-plane": ""})
     with pytest.raises(errors.VerifyError, match="cp1 is a control-plane machine"):
-        drain.drain_nodes(INVENTORY, state, ["w1", "cp1"], server.report)
+        drain.drain_nodes(state, ["w1", "cp1"], server.report)
     assert not server.progress
-    drain.drain_nodes(INVENTORY, state, ["cp1"], server.report, control_plane=True)
+    drain.drain_nodes(state, ["cp1"], server.report, control_plane=True)
     assert server.progress == ["cordoning"]
 
 
@@ -356,7 +353,7 @@ def test_only_the_named_nodes_are_deleted(server, state):
 
 def test_cluster_without_credentials_is_not_contacted(server, state):
     state.super_admin_kubeconfig.unlink()
-    drain.drain_nodes(INVENTORY, state, ["w1"], server.report)
+    drain.drain_nodes(state, ["w1"], server.report)
     drain.delete_nodes(state, ["w1"])
     assert (server.progress, server.names(NODES)) == ([], ["w1"])
 

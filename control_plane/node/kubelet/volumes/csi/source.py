@@ -1,4 +1,4 @@
-"""Derives CSI request parameters from a PV or an inline volume.
+"""Derives CSI request parameters from a PV or an inline volume, and decides whether fsGroup applies.
 
 Source: kubernetes pkg/volume/csi (csi_client.go, csi_mounter.go, csi_plugin.go).
 """

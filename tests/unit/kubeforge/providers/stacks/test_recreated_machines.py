@@ -8,13 +8,15 @@ from typing import Any
 import pytest
 
 from kubeforge import errors, progress
-from kubeforge.commands import new_machines, pipeline, preparation
+from kubeforge.change.step import Context
+from kubeforge.commands import new_machines
 from kubeforge.inventory import clouds, load
 from kubeforge.membership import credentials
 from kubeforge.providers import interface
 from kubeforge.providers.stacks import provider
 from kubeforge.state import local as states
 from kubeforge.workloads import drain
+from tests.support.steps import run_step
 from tests.unit.kubeforge.providers.stacks.fake_stack import Stack, ignore_progress, stack_provider
 from tests.unit.kubeforge.providers.stacks.fake_stack import stack as stack
 
@@ -78,7 +80,7 @@ def test_old_node_is_deleted_and_revoked_once_although_the_first_up_failed(
     path.write_text(json.dumps({"all": {"vars": {"kubeforge": {"provider": "gcp", "cloud": cloud}}}}))
     state = states.ClusterState.for_inventory(path, load.load(path).settings.name)
     now = datetime.datetime.now(datetime.UTC)
-    context = pipeline.Context(state=state, reporter=progress.SilentReporter(), now=now)
+    context = Context(state=state, reporter=progress.SilentReporter(), now=now)
     revoked: list[str] = []
     deleted: list[str] = []
     monkeypatch.setattr(credentials, "revoke", lambda _, __, names, force: revoked.extend(names) or [])
@@ -90,9 +92,9 @@ def test_old_node_is_deleted_and_revoked_once_although_the_first_up_failed(
                 raise interface.ProvisionError("SSH login failed")
 
         monkeypatch.setattr(provider, "wait_for_login", log_in)
-        outcome = preparation.provision_machines(context, pipeline.Outcome(inventory=load.load(path)))
+        provided = run_step("provision", context, load.load(path))
         if is_confirmed:
-            new_machines.forget_recreated(context, outcome)
+            new_machines.forget_recreated(provided)
 
     up()
     del stack.instance_ids["work-1"]

@@ -3,26 +3,25 @@
 In the state directory it only keeps caches, new host keys, and the cluster's identity if that is missing.
 """
 
-import contextlib
 import datetime
 from collections.abc import Collection, Mapping
+from typing import Any
 
 import msgspec
 
-from kubeforge import api_session, errors
-from kubeforge.addons import reconciliation as addons
+from kubeforge import api_session, consent, errors
 from kubeforge.addons import sources, webhook_cleanup
-from kubeforge.backups import lost_datastore
-from kubeforge.change import consent
-from kubeforge.commands import limited_runs
-from kubeforge.commands.decisions import disruptions, node_defaults
+from kubeforge.backups import datastore, lost_datastore
+from kubeforge.change.step import Step
+from kubeforge.commands import limited_runs, node_defaults, pending_objects
+from kubeforge.commands.pending_objects import PendingObjects
 from kubeforge.config import network_plugins
+from kubeforge.consent import NO_CONSENT, Consent
 from kubeforge.converge import backups, firewall, selection
 from kubeforge.effects import assessment
-from kubeforge.effects.model import Disruption
-from kubeforge.health import public_ports
+from kubeforge.health import last_failure, public_ports
 from kubeforge.images import loading as images
-from kubeforge.inventory import clouds, members, model, validate_networks
+from kubeforge.inventory import applied, clouds, members, model, validate_networks
 from kubeforge.membership import lost_volumes, recognition, removal_plan
 from kubeforge.migrations import interface, kinds, record, schedule
 from kubeforge.pki import issuing as pki
@@ -31,12 +30,11 @@ from kubeforge.preflight import inspection as preflight
 from kubeforge.preflight.facts import Facts
 from kubeforge.protections import survey
 from kubeforge.protections.model import Findings
-from kubeforge.providers import provisioning
 from kubeforge.rollout import feature_removal, gateway_ports, software, upgrade
 from kubeforge.rollout.software import Changes
 from kubeforge.software import selection as software_stage
 from kubeforge.software.bundle import release
-from kubeforge.state import identity
+from kubeforge.state import identity, journal
 from kubeforge.state import local as states
 from kubeforge.workloads import drain
 
@@ -46,20 +44,27 @@ _OPTIONAL_LOOK_SECONDS = 10.0
 class Request(msgspec.Struct, frozen=True, kw_only=True):
     """What a command wants decided. It cannot turn a check off.
 
-    `stages` are those that it can run, in order. Only a command that `may_migrate` changes an address, a CIDR
-    or the CNI plugin, and with `resizes_nodes` the mask size of existing nodes. `leaving` are the provider's
-    machines that the inventory no longer has. `kept_packages` are those that a rollback finds on machines.
+    `steps` are those that it can run, in order. Only a command that `may_migrate` changes an address, a CIDR
+    or the CNI plugin. `leaving` are the provider's machines that the inventory no longer has.
+    `kept_packages` are those that a rollback finds on machines. A command that `previews` the steps also
+    looks for drift, and plans around the `absent` machines, which it does not create.
     """
 
     now: datetime.datetime
-    stages: tuple[str, ...]
+    steps: tuple[Step[Observed, Any], ...]
     scope: selection.Scope = selection.Scope()
+    consent: Consent = NO_CONSENT
     packages: bool = False
     may_migrate: bool = False
-    resizes_nodes: bool = False
     addons: tuple[sources.Addon, ...] = ()
     leaving: tuple[str, ...] = ()
     kept_packages: software_stage.PackagesByMachine = {}
+    previews: bool = False
+    absent: frozenset[str] = frozenset()
+
+    @property
+    def names(self) -> list[str]:
+        return [step.name for step in self.steps]
 
     def addons_of(self, inventory: model.Inventory) -> list[sources.Addon]:
         """Return the add-ons that `inventory` applies. That of a new CNI plugin waits for its migration."""
@@ -73,9 +78,11 @@ class Observed(msgspec.Struct, kw_only=True):
     `inventory` is what can be applied next: with the old values of a `migration` that has not started, or
     with those of its current step, and with what only the machines know. `loss` says why the datastore is
     gone. `outdated` are the cloud's control-plane machines that need replacing, with the reasons. `nodes` is
-    empty unless a machine leaves. `pending` has the changes of Nodes, built-in objects and add-ons.
+    empty unless a machine leaves. The cluster `is_settled` if the last `up` has finished with this release
+    and inventory, apart from the add-ons, and nothing has failed since.
     """
 
+    request: Request
     inventory: model.Inventory
     recorded: dict[str, members.Member]
     fingerprint: identity.Fingerprint = identity.EMPTY_FINGERPRINT
@@ -89,9 +96,9 @@ class Observed(msgspec.Struct, kw_only=True):
     migration_risks: list[str] = []
     software: Changes = Changes()
     nodes: frozenset[str] = frozenset()
-    pending: Disruption = msgspec.field(default_factory=Disruption)
+    is_settled: bool = False
+    objects: PendingObjects = msgspec.field(default_factory=PendingObjects)
     webhooks: tuple[webhook_cleanup.Webhook, ...] = ()
-    may_have_addons: bool = False
     has_pushed_images: bool = False
     starts_encrypting: bool = False
     has_unencrypted_secrets: bool = False
@@ -105,6 +112,14 @@ class Observed(msgspec.Struct, kw_only=True):
     @property
     def remaining_members(self) -> dict[str, members.Member]:
         return {name: member for name, member in self.recorded.items() if name not in self.recognized.lost}
+
+    @property
+    def final_inventory(self) -> model.Inventory:
+        """The inventory that the last rollout applies."""
+        machines = tuple(
+            msgspec.structs.replace(item, leaving_features=()) for item in self.inventory.machines
+        )
+        return msgspec.structs.replace(self.inventory, machines=machines).without_previous_ports()
 
     @property
     def new_names(self) -> list[str]:
@@ -134,24 +149,13 @@ def observe_records(
     return observed
 
 
-def observe_migration_of_members(
-    observed: Observed,
-    state: states.ClusterState,
-    request: Request,
-    progress: preflight.Progress,
-    missing: Collection[str],
-) -> None:
-    """Add the migration that the running members show, while the `missing` machines cannot be inspected.
-
-    Whether it is possible is known only when all machines run. Raises: errors.KubeforgeError.
-    """
-    wanted, names = observed.inventory, observed.recorded.keys() - missing
-    if observed.loss or observed.unfinished or not names:
-        return
-    machines = provisioning.with_connections(wanted, state).machines
-    running = msgspec.structs.replace(wanted, machines=tuple(item for item in machines if item.name in names))
-    found, _ = preflight.gather_all_facts(running, state.known_hosts, progress)
-    _observe_migration(observed, found, state, msgspec.structs.replace(request, may_migrate=False))
+def can_observe(wanted: model.Inventory, state: states.ClusterState, absent: Collection[str]) -> bool:
+    """Return whether the machines that run can speak for the cluster."""
+    running = members.read(state).keys() - absent
+    return not absent or all(
+        any(machine.name in running for machine in group)
+        for group in (wanted.control_plane, datastore.datastore_machines(wanted))
+    )
 
 
 def observe(
@@ -162,7 +166,7 @@ def observe(
     Raises: as `observe_records`.
     """
     observed = _read_records(wanted, state, request)
-    if not wanted.is_held_back:  # A restore or a rollback must not wait for this.
+    if not wanted.derived.is_held_back:  # A restore or a rollback must not wait for this.
         with consent.collecting(observed.software_refusals):
             backups.require_usable_storage(wanted, state)
     with consent.collecting(observed.machine_refusals):
@@ -187,6 +191,7 @@ def observe(
 
 def _read_records(wanted: model.Inventory, state: states.ClusterState, request: Request) -> Observed:
     observed = Observed(
+        request=request,
         inventory=wanted,
         recorded=members.read(state),
         fingerprint=identity.cluster_fingerprint(state),
@@ -194,7 +199,7 @@ def _read_records(wanted: model.Inventory, state: states.ClusterState, request: 
         interrupted_wave=upgrade.interrupted_wave(state),
         has_pushed_images=images.has_pushed_images(wanted, state),
     )
-    if not wanted.migration and (unfinished := record.read(state)):
+    if not wanted.derived.migration and (unfinished := record.read(state)):
         observed.unfinished, observed.migration = unfinished, schedule.remaining_steps(unfinished, wanted)
         observed.inventory = observed.migration[0].inventory(wanted)
     observed.inventory = limited_runs.without_moves_outside_limit(
@@ -215,9 +220,14 @@ def _observe_machines(
         preflight.cached_facts_outside_limit(observed.inventory, state, request.scope.limit),
         lambda found: _observe_migration(observed, found, state, request),
         observed.recorded,
+        request.absent,
     )
     inventory = observed.inventory
-    observed.warnings += checks.warnings(inventory, facts_by_name, observed.fingerprint)
+    addressed = tuple(machine for machine in inventory.machines if machine.address)
+    observed.warnings += checks.warnings(
+        msgspec.structs.replace(inventory, machines=addressed), facts_by_name, observed.fingerprint
+    )
+    facts_by_name |= _assumed_facts(observed, state, facts_by_name)
     reported = (found.identity for found in trust.of_control_plane(inventory, facts_by_name).values())
     cluster = next((machine.cluster for machine in reported if machine), None)
     identity.ensure_cluster_identity(state, inventory.settings.name, request.now, cluster)
@@ -238,7 +248,9 @@ def _observe_machines(
     observed.starts_encrypting = pki.starts_encrypting(inventory, state)
     observed.has_unencrypted_secrets = pki.has_unencrypted_secrets(inventory, state)
     if not observed.loss:
-        observed.warnings += lost_volumes.lost_volume_warnings(inventory, state, observed.new_names)
+        observed.warnings += lost_volumes.lost_volume_warnings(
+            inventory, state, [name for name in observed.new_names if name not in request.absent]
+        )
     # Name the rules that keep clients out of the machines that are installed or upgraded.
     releases = upgrade.machine_releases(facts_by_name, observed.fingerprint)
     changing = [
@@ -246,8 +258,24 @@ def _observe_machines(
         for machine in inventory.machines
         if releases.get(machine.name) != release.release_name()
         and request.scope.includes_machine(machine.name)
+        and machine.name not in request.absent
     ]
+    observed.is_settled = (
+        applied.is_applied(state, inventory)
+        and all(releases.get(machine.name) == release.release_name() for machine in inventory.machines)
+        and not (journal.read(state) or any(last_failure.problems(state)))
+    )
     observed.warnings += firewall.grouped_lockout_warnings(inventory, state, changing)
+
+
+def _assumed_facts(
+    observed: Observed, state: states.ClusterState, inspected: Mapping[str, facts.Facts]
+) -> dict[str, facts.Facts]:
+    """Take an absent member to be as it last was, and any other absent machine to be empty."""
+    if not (absent := observed.request.absent):
+        return {}
+    cached, empty = preflight.read_cached_facts(state), facts.Facts(arch=next(iter(inspected.values())).arch)
+    return {name: cached.get(name, empty) if name in observed.recorded else empty for name in sorted(absent)}
 
 
 def changes_tunnel(inventory: model.Inventory, found: facts.Facts) -> bool:
@@ -265,19 +293,19 @@ def _observe_migration(
 ) -> model.Inventory:
     """Find the changes that take several steps, and return the inventory without them."""
     wanted = observed.inventory
-    compared = msgspec.structs.replace(wanted, allows_pod_restarts=request.resizes_nodes)
-    due, installed = kinds.find_changes(compared, found, state)
+    resizes_nodes = request.may_migrate and request.consent.pod_restarts
+    due, installed = kinds.find_changes(wanted, found, state, resizes_nodes=resizes_nodes)
     if not due:
         return wanted
     observed.inventory, observed.migration = (
         schedule.with_old_values(wanted, due),
         schedule.all_steps(due, wanted),
     )
-    if request.may_migrate:
+    if request.may_migrate and not request.absent:  # Only running machines show whether it is possible.
         # An admin host that has only just fetched the state has kubeconfigs for the API's future address.
         pki.issue_admin_kubeconfigs(observed.inventory, state, request.now)
         with consent.collecting(observed.migration_refusals):
-            require_possible(due, installed, wanted, state)
+            require_possible(due, installed, wanted, state, request.consent)
             observed.migration_risks += (
                 risk for change in due for risk in kinds.KINDS[change.kind].risks(change, wanted, state)
             )
@@ -289,11 +317,12 @@ def require_possible(
     installed: Mapping[str, facts.Facts],
     wanted: model.Inventory,
     state: states.ClusterState,
+    given: Consent = NO_CONSENT,
 ) -> None:
     """Raise errors.MachineError if one of a migration's changes cannot start."""
     problems: list[str] = []
     for index, change in enumerate(due):
-        problems += kinds.KINDS[change.kind].problems(change, wanted, state, installed)
+        problems += kinds.KINDS[change.kind].problems(change, wanted, state, installed, given)
         # Such as a new pod CIDR in the old Service CIDR.
         between = schedule.with_old_values(wanted, due[index + 1 :])
         problems += [
@@ -328,15 +357,15 @@ def _observe_node_defaults(observed: Observed, state: states.ClusterState, reque
                 observed.inventory, state, observed.facts, request.scope.limit
             )
     except api_session.ApiError as error:  # This run may be the API's repair.
-        observed.pending.notes.append(f"the effect of the nodes' defaults was not checked: {error.message}")
+        observed.warnings.append(f"the effect of the nodes' defaults was not checked: {error.message}")
 
 
 def _observe_protections(observed: Observed, state: states.ClusterState) -> None:
     inventory = observed.inventory
-    if inventory.migration or inventory.is_held_back:
+    if inventory.derived.migration or inventory.derived.is_held_back:
         return
     # After a request has failed, this run may be the API's repair.
-    is_optional = bool(observed.pending.notes)
+    is_optional = bool(observed.objects.api_failure)
     failures: list[consent.Refusal] = []
     with consent.collecting(failures if is_optional else observed.software_refusals):
         observed.protections = api_session.run(
@@ -355,17 +384,22 @@ def _observe_protections(observed: Observed, state: states.ClusterState) -> None
 def _observe_objects(observed: Observed, state: states.ClusterState, request: Request) -> None:
     if not assessment.is_installed(state):
         return
-    observed.pending.limit = request.scope.limit
-    if not observed.inventory.migration:  # A migration's steps were checked together.
-        disruptions.add_pending_objects(observed.pending, observed.inventory, state, request.addons)
+    if observed.inventory.derived.migration and not request.previews:  # Its steps were checked together.
+        observed.objects = PendingObjects(is_installed=True, may_have_addons=True)
+    else:
+        observed.objects = pending_objects.read(
+            observed.final_inventory,
+            state,
+            request.addons,
+            request.scope.limit,
+            compares_builtin=request.previews or not observed.is_settled,
+            finds_drift=request.previews,
+        )
     # Otherwise, `up` would wait minutes for the API before it names a firewall.
-    notes = " ".join(observed.pending.notes)
-    observed.warnings += public_ports.explain_unreachable_api(observed.inventory, state, notes)
+    observed.warnings += public_ports.explain_unreachable_api(
+        observed.inventory, state, observed.objects.api_failure
+    )
     _observe_protections(observed, state)
     ports = gateway_ports.read_previous(observed.inventory, state)
-    observed.inventory = msgspec.structs.replace(observed.inventory, previous_gateway_ports=ports)
+    observed.inventory = observed.inventory.derive(previous_gateway_ports=ports)
     observed.webhooks = webhook_cleanup.find_stale_webhooks(request.addons, state)
-    observed.may_have_addons = True
-    if not request.addons_of(observed.inventory) and not observed.pending.notes:
-        with contextlib.suppress(api_session.ApiError):  # This run may be the API's repair.
-            observed.may_have_addons = addons.has_addon_records(state)

@@ -9,8 +9,8 @@ from control_plane.api import meta, quantity, resources
 from control_plane.api.meta import Object
 from control_plane.client import rest
 from kubeforge import api_session
-from kubeforge.change.consent import Refusal
 from kubeforge.config import runtimes
+from kubeforge.consent import Refusal
 from kubeforge.effects import guard, requirements
 from kubeforge.inventory import model, reserved_memory
 from kubeforge.preflight import facts
@@ -39,7 +39,7 @@ def find_refusals(
         if limit is None or name in limit
     }
     losing = _nodes_that_lose_the_nvidia_handler(inventory, installed)
-    if inventory.is_held_back or not (growing or losing):
+    if inventory.derived.is_held_back or not (growing or losing):
         return []
 
     async def read(api: rest.Client) -> list[Refusal]:

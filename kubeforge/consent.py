@@ -9,7 +9,7 @@ import msgspec
 from kubeforge import errors
 
 type Permission = Literal[
-    "removals", "risks", "pod_restarts", "continuation", "downtime", "data_loss", "empty_datastore"
+    "removals", "risks", "pod_restarts", "continuation", "downtime", "force", "data_loss", "empty_datastore"
 ]
 
 
@@ -27,8 +27,9 @@ class Refusal(msgspec.Struct, frozen=True):
 class Consent(msgspec.Struct, frozen=True, kw_only=True):
     """Nothing is allowed by default, so a command cannot forget a check.
 
-    `continuation` lets a migration restart pods if that was allowed before it was interrupted. `confirmed`
-    has the subjects of the questions that the user has answered with yes.
+    `continuation` lets a migration restart pods if that was allowed before it was interrupted. `force`
+    also ignores PodDisruptionBudgets. `confirmed` has the subjects of the questions that the user has
+    answered with yes.
     """
 
     removals: bool = False
@@ -36,16 +37,21 @@ class Consent(msgspec.Struct, frozen=True, kw_only=True):
     pod_restarts: bool = False
     continuation: bool = False
     downtime: bool = False
+    force: bool = False
     data_loss: bool = False
     empty_datastore: bool = False
     confirmed: frozenset[str] = frozenset()
 
     def lifts(self, refusal: Refusal) -> bool:
         is_confirmed = bool(refusal.subjects) and refusal.subjects <= self.confirmed
-        return is_confirmed or bool(refusal.unless and getattr(self, refusal.unless))
+        is_forced = self.force and refusal.unless == "downtime"
+        return is_confirmed or is_forced or bool(refusal.unless and getattr(self, refusal.unless))
 
     def with_answer(self, question: Question) -> Consent:
         return msgspec.structs.replace(self, confirmed=self.confirmed | question.subjects)
+
+
+NO_CONSENT = Consent()
 
 
 class Question(errors.UnconfirmedChange):

@@ -1,1 +1,0 @@
-"""Computes what `up` would change, without changing anything."""

@@ -1,0 +1,1 @@
+"""The steps of `kubeforge up`, which `kubeforge.commands.up` puts in order. Other commands use some too."""
