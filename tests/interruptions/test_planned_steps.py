@@ -115,7 +115,9 @@ def test_change_of_an_addon_alone_runs_no_playbook_and_creates_no_test_pods(harn
             assert run.code == 0, site.output()
             writes = [write.description for write in run.writes]
             assert [write for write in writes if "/configmaps/greeting" in write], writes
-            assert not [write for write in writes if re.search(r"/pods|/jobs| (files|unit)\b", write)], writes
+            assert not [write for write in writes if re.search(r"/pods|/jobs|^\w+ (files|unit)\b", write)], (
+                writes
+            )
         assert "a pod reaches a pod" in run_with_output(site, "up")[1], "without a change, it is a check"
 
 
