@@ -9,7 +9,7 @@ from typing import Any
 
 import msgspec
 
-from control_plane.api.meta import Object, name_of, namespace_of
+from control_plane.api.meta import Object, name_of, namespace_of, uid_of
 from control_plane.scheduler import filters, pod_info
 from control_plane.scheduler.node_table import NodeTable
 from control_plane.scheduler.volumes import Volumes
@@ -33,11 +33,12 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
 
     The pods with the UIDs in ``evicted`` need a node, and keep the one that they get. Those in ``probed`` are
     only tested, one at a time, and stay where they are. Those in ``drained`` leave each node in turn, while
-    only that node is cordoned.
+    only that node is cordoned. One of the ``replacements`` is placed instead of the pod with the same UID.
     """
 
     nodes: list[Any]
     pods: list[Any]
+    replacements: list[Any] = []
     claims: list[Object] = []
     volumes: list[Object] = []
     namespaces: dict[str, dict[str, str]] = {}
@@ -65,22 +66,24 @@ def unschedulable_pods(request: Request) -> dict[str, str]:
             reasons[NODE_PREFIX + name_of(node)] = MALFORMED
     pods: dict[str, tuple[pod_info.PodInfo, str]] = {}
     for pod in request.pods:
-        uid, spec = pod["metadata"]["uid"], dict(pod["spec"])
-        node_name = spec.pop("nodeName")
-        # The replacement gets new ephemeral volumes.
-        spec["volumes"] = [volume for volume in spec.get("volumes") or () if "ephemeral" not in volume]
-        try:
-            pods[uid] = (pod_info.parse(pod | {"spec": spec}), node_name)
-        except _PARSE_ERRORS:
-            reasons[uid] = MALFORMED
+        if info := _parse(pod):
+            pods[uid_of(pod)] = (info, pod["spec"]["nodeName"])
+            table.add_pod(info, pod["spec"]["nodeName"])
         else:
-            table.add_pod(*pods[uid])
+            reasons[uid_of(pod)] = MALFORMED
+    replacements = {uid: info for uid, (info, _) in pods.items()}
+    for pod in request.replacements:
+        if info := _parse(pod):
+            replacements[uid_of(pod)] = info
+        else:
+            reasons[uid_of(pod)] = MALFORMED
+            pods.pop(uid_of(pod), None)
 
     def place(uid: str, *, stays: bool) -> None:
         info, old_node = pods[uid]
         table.remove_pod(uid)
         try:
-            result = filters.run_filters(view, info, _FILTERS)
+            result = filters.run_filters(view, replacements[uid], _FILTERS)
         except _PARSE_ERRORS:
             reasons[uid] = MALFORMED
             table.add_pod(info, old_node)
@@ -91,6 +94,7 @@ def unschedulable_pods(request: Request) -> dict[str, str]:
             reasons[uid] = f"0/{len(table)} nodes are available{': ' if counts else ''}{counts}"
         else:
             reasons.pop(uid, None)
+            info = info if stays else replacements[uid]
             if not stays and (old_row is None or not result.fits[old_row]):
                 # Like the scheduler, prefer the emptiest node.
                 free_cpu = table.allocatable["cpu"] - table.requested_resources["cpu"]
@@ -99,11 +103,11 @@ def unschedulable_pods(request: Request) -> dict[str, str]:
         table.add_pod(info, node)
 
     def evict(uids: Iterable[str]) -> None:
-        evicted = sorted(uids, key=lambda uid: _placement_order(pods[uid][0]))
+        evicted = sorted(uids, key=lambda uid: _placement_order(replacements[uid]))
         for uid in evicted:
             place(uid, stays=False)
         # A pod may have affinity to one that was placed after it.
-        for uid in [uid for uid in evicted if uid in reasons and pods[uid][0].affinity]:
+        for uid in [uid for uid in evicted if uid in reasons and replacements[uid].affinity]:
             place(uid, stays=False)
 
     drained: dict[str, list[str]] = {}
@@ -122,6 +126,16 @@ def unschedulable_pods(request: Request) -> dict[str, str]:
     for uid in sorted(pods.keys() & request.probed):
         place(uid, stays=True)
     return reasons
+
+
+def _parse(pod: Object) -> pod_info.PodInfo | None:
+    spec = {key: value for key, value in pod["spec"].items() if key != "nodeName"}
+    # The replacement gets new ephemeral volumes.
+    spec["volumes"] = [volume for volume in spec.get("volumes") or () if "ephemeral" not in volume]
+    try:
+        return pod_info.parse(pod | {"spec": spec})
+    except _PARSE_ERRORS:
+        return None
 
 
 def _placement_order(info: pod_info.PodInfo) -> tuple[int, int, int, str, str]:

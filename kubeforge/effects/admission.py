@@ -16,7 +16,6 @@ from kubeforge.effects import requirements
 from kubeforge.effects.snapshot import Snapshot
 from kubeforge.workloads import webhooks
 
-_SET_BY_THE_CLUSTER = ("nodeName", "priority", "preemptionPolicy", "overhead", "ephemeralContainers")
 _PREFIX = re.compile(r'^pods? "[^"]*" is forbidden: ')
 _OVER_QUOTA = re.compile(r"^exceeded quota: (\S+), requested: (\S+), used: (\S+), limited: (\S+)$")
 _BUILT_IN_CHECK = re.compile(
@@ -29,62 +28,46 @@ class Verdict(msgspec.Struct, frozen=True):
 
     reason: str = ""
     is_certain: bool = True
-
-
-def replacement_of(pod: Object, controller: Object | None) -> Object:
-    """Return the pod that a controller would create. For an unknown controller, it is a copy."""
-    if controller is None:
-        spec = {key: value for key, value in pod["spec"].items() if key not in _SET_BY_THE_CLUSTER}
-        annotations, labels = meta.annotations_of(pod), meta.labels_of(pod)
-    else:
-        template = controller["spec"]["template"]
-        spec = dict(template["spec"])
-        annotations, labels = (
-            meta.annotations_of(template),
-            {**meta.labels_of(pod), **meta.labels_of(template)},
-        )
-        claims = {meta.name_of(claim) for claim in controller["spec"].get("volumeClaimTemplates") or ()}
-        spec["volumes"] = [
-            *(volume for volume in spec.get("volumes") or () if volume["name"] not in claims),
-            *(volume for volume in pod["spec"].get("volumes") or () if volume["name"] in claims),
-        ]
-    metadata = {
-        "generateName": pod["metadata"].get("generateName") or f"{meta.name_of(pod)[:50].rstrip('.-')}-",
-        "namespace": meta.namespace_of(pod),
-        "labels": labels,
-        "annotations": annotations,
-        "ownerReferences": meta.owner_references(pod),
-    }
-    return {"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec}
+    spec: Object | None = None
+    """The spec of an admitted replacement, with what admission has added."""
 
 
 async def check(
-    api: rest.Client, pod: Object, controller: Object | None, quotas: Sequence[Object], *, resumes: bool
+    api: rest.Client,
+    pod: Object,
+    replacement: Object,
+    next_spec: Object,
+    quotas: Sequence[Object],
+    *,
+    is_copy: bool,
+    resumes: bool,
 ) -> Verdict:
     """Check the replacement of `pod`, which frees its own share of the namespace's `quotas`.
+
+    `next_spec` is the replacement's likely spec after admission. It `is_copy` if its controller is unknown.
 
     Raises: rest.Unavailable.
     """
     try:
-        await api.raw(
+        response = await api.raw(
             "POST",
             PODS.path(meta.namespace_of(pod)),
             params={"dryRun": "All"},
-            body=msgspec.json.encode(replacement_of(pod, controller)),
+            body=msgspec.json.encode(replacement),
             content_type="application/json",
         )
     except api_errors.StatusError as error:
         message = _PREFIX.sub("", error.message)
         if exceeded := _OVER_QUOTA.match(message):
             # Quota is checked last, so everything else has passed.
-            return Verdict(_quota_problem(pod, exceeded, quotas))
+            return Verdict(_quota_problem(pod, next_spec, exceeded, quotas))
         if "does not support dry run" in message or error.code == HTTPStatus.CONFLICT:
             return Verdict(message, is_certain=False)
         if api_session.is_temporary(error):
             return Verdict(message, is_certain="failed calling webhook" in message and not resumes)
         # An operator may build its pods differently, or be the only user that a policy allows.
-        return Verdict(message, is_certain=controller is not None or bool(_BUILT_IN_CHECK.match(message)))
-    return Verdict()
+        return Verdict(message, is_certain=not is_copy or bool(_BUILT_IN_CHECK.match(message)))
+    return Verdict(spec=None if is_copy else msgspec.json.decode(response)["spec"])
 
 
 def self_guarding_pods(cluster: Snapshot, ready_pods: Sequence[Object]) -> Iterator[tuple[str, str]]:
@@ -109,7 +92,7 @@ def self_guarding_pods(cluster: Snapshot, ready_pods: Sequence[Object]) -> Itera
                 yield meta.uid_of(backends[0]), webhook["name"]
 
 
-def _quota_problem(pod: Object, exceeded: re.Match[str], quotas: Sequence[Object]) -> str:
+def _quota_problem(pod: Object, next_spec: Object, exceeded: re.Match[str], quotas: Sequence[Object]) -> str:
     """Return the quota that stays exceeded without the old pod. The API server names only the first one."""
     requested, used, hard = (
         dict(item.split("=") for item in text.split(",")) for text in exceeded.groups()[1:]
@@ -122,7 +105,8 @@ def _quota_problem(pod: Object, exceeded: re.Match[str], quotas: Sequence[Object
     for name, usage, limits in candidates:
         for resource in sorted(usage.keys() & limits.keys()):
             freed = requirements.amount_used(pod["spec"], resource)
-            needed = quantity.parse(requested[resource]) if resource in requested else freed
+            needed = requirements.amount_used(next_spec, resource)
+            needed = quantity.parse(requested[resource]) if resource in requested else needed
             if needed and quantity.parse(usage[resource]) - freed + needed > quantity.parse(limits[resource]):
                 return (
                     f"exceeded quota: {name}, even without the old pod: {resource} is limited to "

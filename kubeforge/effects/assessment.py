@@ -6,7 +6,7 @@ scheduler's filters for each such pod.
 
 import asyncio
 import collections
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 
 import msgspec
 
@@ -17,9 +17,11 @@ from kubeforge import api_session, errors
 from kubeforge.effects import (
     addresses,
     admission,
+    daemon_sets,
     data,
     evictions,
     model,
+    next_pods,
     nodes,
     requirements,
     scheduling,
@@ -159,6 +161,7 @@ class _Assessment:
         root = owner.root
         controller = Owner.find(root, self._cluster).live
         self._replicas[root] = controllers.Replicas(root, controller, pods)
+        daemon_sets.check_remaining_nodes(self._replicas[root], fates, self._cluster, self._future)
         evictions.check_workload(self._replicas[root], fates, self._cluster, self._future)
         for fate in fates:
             self._host_paths += data.check_host_paths(owner, fate, self._cluster, self._future)
@@ -177,9 +180,9 @@ class _Assessment:
 
         async def check_remaining() -> None:
             for owner, fates in remaining:
-                evicted = [fate for fate in fates if fate.is_replaced and not fate.obstacle]
-                if evicted and not owner.is_missing:
-                    await self._check_workload(api, owner, evicted, quotas[owner.ref.namespace])
+                if not owner.is_missing:
+                    for evicted in _evicted_by_template(owner, fates):
+                        await self._check_workload(api, owner, evicted, quotas[owner.ref.namespace])
 
         try:
             async with asyncio.TaskGroup() as group:
@@ -204,8 +207,15 @@ class _Assessment:
     ) -> None:
         try:
             async with asyncio.timeout(_DRY_RUN_SECONDS):
+                first = evicted[0]
                 verdict = await admission.check(
-                    api, evicted[0].pod, owner.live, quotas, resumes=self._disruption.resumes
+                    api,
+                    first.pod,
+                    next_pods.as_submitted(first.pod, owner.live, self._cluster),
+                    first.next_pod["spec"],
+                    quotas,
+                    is_copy=owner.live is None,
+                    resumes=self._disruption.resumes,
                 )
         except TimeoutError:
             verdict = admission.Verdict("the dry run timed out", is_certain=False)
@@ -216,6 +226,11 @@ class _Assessment:
         elif verdict.reason:
             for fate in evicted:
                 fate.obstacle, fate.needs_node = f"admission rejects new pods: {verdict.reason}", False
+        elif verdict.spec:
+            for fate in evicted:
+                # Each pod of a StatefulSet has its own PVCs.
+                volumes = {"volumes": fate.next_pod["spec"].get("volumes")}
+                fate.expect(fate.next_pod | {"spec": verdict.spec | volumes})
 
     def check_scheduling(self) -> None:
         fates = {meta.uid_of(fate.pod): fate for _, fates in self._fates for fate in fates}
@@ -225,11 +240,11 @@ class _Assessment:
             for uid, fate in fates.items()
             if fate.action in ("delete", "retire") or (fate.is_replaced and fate.obstacle)
         }
-        removed, future_pods = self._disruption.removed, {uid: fate.pod for uid, fate in fates.items()}
+        removed = self._disruption.removed
         pods = [
             # A machine that rejoins comes back empty.
             pod | {"spec": pod["spec"] | {"nodeName": ""}} if pod["spec"]["nodeName"] in removed else pod
-            for pod in (future_pods.get(meta.uid_of(item), item) for item in self._running)
+            for pod in self._running
             if meta.uid_of(pod) not in gone
         ]
         try:
@@ -237,6 +252,7 @@ class _Assessment:
                 self._cluster,
                 self._future,
                 pods,
+                fates.values(),
                 evicted=[uid for uid, fate in fates.items() if fate.needs_node and fate.is_replaced],
                 probed=[uid for uid, fate in fates.items() if fate.needs_node and not fate.is_replaced],
             )
@@ -254,7 +270,9 @@ class _Assessment:
 
     def check_pdbs(self) -> None:
         def stranded_uids(uids: list[str]) -> set[str]:
-            reasons = scheduling.unschedulable_pods(self._cluster, self._future, self._running, drained=uids)
+            reasons = scheduling.unschedulable_pods(
+                self._cluster, self._future, self._running, (fate for _, fate in fates), drained=uids
+            )
             return {uid for uid, reason in reasons.items() if reason}
 
         fates = [(owner, fate) for owner, fates in self._fates for fate in fates]
@@ -288,8 +306,8 @@ class _Assessment:
         pods, cluster = self._pods[owner.workload], self._cluster
         for outcome, group in by_outcome.items():
             serving = [fate for fate in group if cluster.is_serving(fate.pod)]
-            first = min(serving or group, key=lambda fate: (not fate.harm, fate.is_over_limit))
-            reason, blocks = first.obstacle, bool(first.obstacle and serving and not first.is_over_limit)
+            first = min(serving or group, key=lambda fate: (not fate.harm, fate.is_intended))
+            reason, blocks = first.obstacle, bool(first.obstacle and serving and not first.is_intended)
             if outcome == "blocked":
                 # Kubernetes itself deletes the pods of a node that stays down.
                 blocks = any(cluster.has_ready_node(fate.pod) and not fate.may_pass for fate in group)
@@ -332,12 +350,17 @@ class _Assessment:
             name, owner = nodes.local_node_of(volume), data.owner_of(volume)
             old = self._cluster.get("Node", "", name)
             if old and name in self._future and owner.kind == requirements.PVC and owner not in used:
-                for taint in sorted(_taints(self._future[name]) - _taints(old))[:1]:
+                for taint in nodes.new_taints(old, self._future[name])[:1]:
                     yield f"{owner} is on {name}, so its future pods must tolerate the taint {taint}"
 
 
-def _taints(node: Mapping[str, Object]) -> set[str]:
-    return set(map(nodes.describe_taint, nodes.untolerated_taints({"spec": {}}, dict(node))))
+def _evicted_by_template(owner: Owner, fates: Sequence[Fate]) -> Iterator[list[Fate]]:
+    """Group the pods whose replacements are alike. A StatefulSet with a partition has two templates."""
+    groups = collections.defaultdict(list)
+    for fate in fates:
+        if fate.is_replaced and not fate.obstacle:
+            groups[bool(owner.live and controllers.is_below_partition(fate.pod, owner.live))].append(fate)
+    yield from groups.values()
 
 
 def _outcomes(fate: Fate, owner: Owner) -> Iterator[model.Outcome]:

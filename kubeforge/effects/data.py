@@ -90,11 +90,10 @@ def check_host_paths(
         for volume in volumes.values()
         if "hostPath" in (spec := volume["spec"]) and not nodes.local_node_of(volume)
     ]
-    is_pinned = bool(owner.live and owner.live["spec"]["template"]["spec"].get("nodeName"))
-    others = (node for other, node in future.items() if other != name and not is_pinned)
+    others = (node for other, node in future.items() if other != name and not fate.pinned_node)
     if not paths or not (
         fate.action == "remove"
-        or any(not any(nodes.obstacles(pod, node, volumes.values())) for node in others)
+        or any(not any(nodes.obstacles(fate.next_pod, node, volumes.values())) for node in others)
     ):
         return
     for ref, path, is_persistent in paths:

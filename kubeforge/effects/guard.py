@@ -10,6 +10,7 @@ from kubeforge.workloads import controllers, recovery
 FLAG = recovery.DOWNTIME_FLAG
 FLAG_HELP = "Continue although running pods could not come back after the change."
 UNCHANGED = "nothing was changed"
+_LASTING_OUTCOMES = ("down", "at_risk", "deleted")
 _CONTROL_PLANE_TAINT = nodes.describe_taint(inventories.CONTROL_PLANE_TAINT)
 
 
@@ -54,8 +55,10 @@ def enforce(
         if not allows_downtime:
             hint = f"{outcome}; try again, or continue without this check: {command} {FLAG}{cost}"
             raise WorkloadsAtRisk(problems, hint=hint)
+    lesser = [item for item in effects.workloads if not item.blocks and item.outcome in _LASTING_OUTCOMES]
     for line in (
         *problems,
+        *report.bounded([report.describe(effect) for effect in lesser]),
         *describe_data(effects.data),
         *report.bounded([report.clip(note) for note in effects.notes]),
     ):

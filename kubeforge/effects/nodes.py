@@ -138,6 +138,12 @@ def untolerated_taints(pod: Object, node: Object) -> list[Object]:
     ]
 
 
+def new_taints(old_node: Object, new_node: Object) -> list[str]:
+    """Describe the taints by which a node starts to keep pods away."""
+    old, new = (set(map(describe_taint, untolerated_taints({"spec": {}}, n))) for n in (old_node, new_node))
+    return sorted(new - old)
+
+
 def obstacles(pod: Object, node: Object, volumes: Iterable[Object] = ()) -> Iterator[str]:
     """Yield why a node would not take a pod with these PVs, apart from capacity, as relative clauses."""
     for taint in untolerated_taints(pod, node):

@@ -7,7 +7,7 @@ import msgspec
 
 from control_plane.api import meta
 from control_plane.api.meta import Object
-from kubeforge.effects import model, nodes, requirements
+from kubeforge.effects import model, next_pods, nodes, requirements
 from kubeforge.effects.model import Ref
 from kubeforge.effects.snapshot import Snapshot
 from kubeforge.objects import node_labeling
@@ -30,6 +30,12 @@ class Fate(msgspec.Struct, kw_only=True):
     pod: Object
     action: Action
     cause: str
+    next_pod: Object = {}
+    """The pod that replaces it, under the same name."""
+    pinned_node: str = ""
+    """The node that its replacement's template names."""
+    loses_its_node: bool = False
+    """Whether its DaemonSet would no longer create a pod on its node."""
     obstacle: str = ""
     needs_node: bool = False
     """Whether the scheduler's filters have to decide."""
@@ -39,8 +45,16 @@ class Fate(msgspec.Struct, kw_only=True):
     """Whether the refusal ends if the pods that are starting get ready."""
     harm: str = ""
     """What is lost although it returns."""
-    is_over_limit: bool = False
-    """Whether it keeps running beyond its kubelet's lower limits, which the administrator has asked for."""
+    is_intended: bool = False
+    """Whether the administrator has asked for the obstacle: lower limits, or fewer nodes for a DaemonSet."""
+
+    def expect(self, next_pod: Object) -> None:
+        """Set `next_pod`. A toleration that expires gives a pod which has to move no lasting place."""
+        self.next_pod = next_pod
+        if self.action == "move":
+            tolerated = next_pod["spec"].get("tolerations") or ()
+            lasting = [item for item in tolerated if "tolerationSeconds" not in item]
+            self.next_pod = next_pod | {"spec": next_pod["spec"] | {"tolerations": lasting}}
 
     @property
     def is_evicted(self) -> bool:
@@ -80,6 +94,10 @@ class Owner(msgspec.Struct, frozen=True):
         return controllers.Replicas(self.workload, self.live, ()).desired if self.live else None
 
     @property
+    def daemon_set(self) -> Object | None:
+        return self.live if self.workload.kind == "DaemonSet" else None
+
+    @property
     def root(self) -> controllers.Workload:
         return controllers.deployment_of(self.workload, self.live)
 
@@ -111,6 +129,12 @@ class Forecast:
     ) -> None:
         self._readmitting = readmitting
         self._cluster, self._future, self._disruption = cluster, future, disruption
+        self._changed_nodes = [
+            node
+            for node in cluster.all("Node")
+            if (new := future.get(meta.name_of(node)))
+            and (meta.labels_of(new) != meta.labels_of(node) or nodes.new_taints(node, new))
+        ]
         by_node: dict[str, list[Object]] = {name: [] for name in future}
         for pod in running:
             by_node.get(pod["spec"]["nodeName"], []).append(pod)
@@ -124,42 +148,59 @@ class Forecast:
     def fate_of(self, pod: Object, owner: Owner) -> Fate | None:
         """Return None if the change does not concern the pod."""
         node = self._cluster.get("Node", "", pod["spec"]["nodeName"])
-        if node is None or (found := self._action(pod, owner, node)) is None:
+        if node is None:
             return None
-        if found[0] == "move":
-            # A toleration that expires gives the replacement no lasting place.
-            lasting = [
-                item for item in pod["spec"].get("tolerations") or () if "tolerationSeconds" not in item
-            ]
-            pod = pod | {"spec": pod["spec"] | {"tolerations": lasting}}
-        fate = Fate(pod=pod, action=found[0], cause=found[1])
-        if fate.action == "reboot":
+        next_pod = next_pods.predict(pod, owner.live, self._cluster)
+        found = self._disturbance(pod, owner, node) or self._new_risk(pod, next_pod, owner, node)
+        if found is None:
+            return None
+        action, cause = found
+        fate = Fate(pod=pod, action=action, cause=cause, loses_its_node=action == "retire")
+        fate.expect(pod if action == "reboot" else next_pod)
+        if action == "reboot":
             fate.obstacle = self._lacking_object(fate, owner) or _no_retry(pod, owner)
-        elif fate.action not in ("update", "delete", "retire"):
-            fate.is_over_limit = fate.action == "keep" and fate.cause == self._lower_limit(pod)
-            fate.obstacle = (
-                (self._no_controller(pod, owner) if fate.is_replaced else "")
-                or self._local_volume_obstacle(pod)
-                or self._lacking_object(fate, owner)
-            )
-            if fate.action == "expel" and owner.workload.kind == "DaemonSet":
-                fate.obstacle = fate.obstacle or "its node has no capacity left for it"
-            pinned_node = owner.live["spec"]["template"]["spec"].get("nodeName") if owner.live else None
-            if pinned_node and fate.action in ("remove", "move", "expel"):
-                state = "is removed" if fate.action == "remove" else "would reject it"
-                fate.obstacle = fate.obstacle or f"its template names the node {pinned_node}, which {state}"
-            if pinned_node and self._transfer_targets(pod) - {pinned_node}:
-                fate.obstacle = fate.obstacle or f"its template names the node {pinned_node}"
-            fate.needs_node = not (
-                fate.obstacle
-                or pinned_node
-                or owner.is_missing
-                or owner.workload.kind == "DaemonSet"
-                or pod["spec"].get("schedulerName", _DEFAULT_SCHEDULER) != _DEFAULT_SCHEDULER
-            )
+        elif action == "keep" and (taint := self._new_daemon_taint(pod, owner, node)):
+            fate.obstacle = self._lacking_object(fate, owner)
+            fate.loses_its_node = not fate.obstacle
+            fate.obstacle = fate.obstacle or f"its DaemonSet does not tolerate the taint {taint}"
+        elif action not in ("update", "delete", "retire"):
+            self._check_replacement(fate, owner)
         return fate
 
-    def _action(self, pod: Object, owner: Owner, node: Object) -> tuple[Action, str] | None:
+    def _check_replacement(self, fate: Fate, owner: Owner) -> None:
+        pod, is_daemon = fate.pod, owner.workload.kind == "DaemonSet"
+        if owner.live:
+            template = next_pods.template_of(pod, owner.live, self._cluster)
+            fate.pinned_node = template["spec"].get("nodeName", "")
+        fate.is_intended = fate.action == "keep" and fate.cause == self._lower_limit(pod)
+        fate.obstacle = (
+            (self._no_controller(pod, owner) if fate.is_replaced else "")
+            or self._local_volume_obstacle(fate.next_pod)
+            or self._lacking_object(fate, owner)
+            or ("its node has no capacity left for it" if fate.action == "expel" and is_daemon else "")
+            or self._pinning_obstacle(fate)
+        )
+        # A pod that is tied to its node gets its own place back, which is enough unless it has changed.
+        is_tied = is_daemon or bool(fate.pinned_node)
+        fate.needs_node = not (
+            fate.obstacle
+            or (is_tied and not (fate.is_replaced and next_pods.is_outdated(pod, owner.live)))
+            or owner.is_missing
+            or fate.next_pod["spec"].get("schedulerName", _DEFAULT_SCHEDULER) != _DEFAULT_SCHEDULER
+        )
+
+    def _pinning_obstacle(self, fate: Fate) -> str:
+        if not (name := fate.pinned_node):
+            return ""
+        start = f"its template names the node {name}"
+        if name in self._disruption.removed and fate.is_replaced:
+            return f"{start}, which is removed"
+        if name == fate.pod["spec"]["nodeName"] and fate.action in ("move", "expel"):
+            return f"{start}, which would reject it"
+        return start if self._transfer_targets(fate.pod) - {name} else ""
+
+    def _disturbance(self, pod: Object, owner: Owner, node: Object) -> tuple[Action, str] | None:
+        """Return how and why the change stops a pod."""
         change, name, is_daemon = self._disruption, meta.name_of(node), owner.workload.kind == "DaemonSet"
         for ref in (owner.ref, *owner.parents, Ref("Namespace", "", owner.ref.namespace)):
             if ref in change.deleted:
@@ -169,7 +210,9 @@ class Forecast:
         if targets := self._transfer_targets(pod):
             return "transfer", "its volume is restored" if name in targets else "its volume is moved"
         readmits = name in self._readmitting
-        if cause := node_labeling.why_displaced(pod, node, self._future[name], is_admitted_again=readmits):
+        if cause := node_labeling.why_displaced(
+            pod, node, self._future[name], daemon_set=owner.daemon_set, is_admitted_again=readmits
+        ):
             return "retire" if is_daemon else "move", cause
         if readmits and (cause := self._lower_limit(pod)):
             return "expel", cause
@@ -183,8 +226,7 @@ class Forecast:
             return "update", change.updated[owner.ref]
         if name in change.rebooted:
             return "reboot", change.rebooted[name]
-        loss = self._new_dependency_loss(pod, owner, node)
-        return loss or (("keep", cause) if (cause := self._lower_limit(pod)) else None)
+        return None
 
     def _transfer_targets(self, pod: Object) -> set[str]:
         transferred = self._disruption.transferred
@@ -199,18 +241,42 @@ class Forecast:
             else ""
         )
 
-    def _new_dependency_loss(self, pod: Object, owner: Owner, node: Object) -> tuple[Action, str] | None:
-        """What a pod lacks already is not this change's doing."""
+    def _new_risk(
+        self, pod: Object, next_pod: Object, owner: Owner, node: Object
+    ) -> tuple[Action, str] | None:
+        """Return what a pod that keeps running loses. What it lacks already is not this change's doing."""
         change, name = self._disruption, meta.name_of(node)
-        if ref := self._deleted_object(pod, owner):
+        if name in change.removed:
+            return None  # A DaemonSet's pod goes with its node.
+        if ref := self._deleted_object(owner, pod, next_pod):
             return "keep", change.deleted[ref]
-        if change.changes_nodes and not owner.is_missing and owner.workload.kind != "DaemonSet":
-            volumes = list(requirements.bound_volumes(pod, self._cluster).values())
-            if set(nodes.obstacles(pod, self._future[name], volumes)) - set(
-                nodes.obstacles(pod, node, volumes)
-            ):
-                return "keep", node_labeling.describe_change("labels or taints", node, self._future[name])
-        return None
+        if self._new_daemon_taint(pod, owner, node):
+            return "keep", f"the taints of {name} change"
+        may_move = change.changes_nodes and not owner.is_missing and owner.workload.kind != "DaemonSet"
+        cause = (self._lost_node(next_pod, node) if may_move else "") or self._lower_limit(pod)
+        return ("keep", cause) if cause else None
+
+    def _lost_node(self, next_pod: Object, own_node: Object) -> str:
+        """Describe the change of a pod's node, or of the others if its own already would not take it."""
+        volumes = list(requirements.bound_volumes(next_pod, self._cluster).values())
+
+        def obstacles(node: Object) -> set[str]:
+            return set(nodes.obstacles(next_pod, node, volumes))
+
+        others = (node for node in self._changed_nodes if not obstacles(node)) if obstacles(own_node) else ()
+        for node in (own_node, *others):
+            future = self._future[meta.name_of(node)]
+            if obstacles(future) - obstacles(node):
+                return node_labeling.describe_change("labels or taints", next_pod, node, future)
+        return ""
+
+    def _new_daemon_taint(self, pod: Object, owner: Owner, node: Object) -> str:
+        """Return a new taint that keeps a DaemonSet from creating its pod again."""
+        if not owner.daemon_set:
+            return ""
+        pod = controllers.with_daemon_placement(pod, owner.daemon_set)
+        old, new = (nodes.untolerated_taints(pod, item) for item in (node, self._future[meta.name_of(node)]))
+        return next((nodes.describe_taint(taint) for taint in new if taint not in old), "")
 
     def _no_controller(self, pod: Object, owner: Owner) -> str:
         if owner.is_missing and meta.annotations_of(pod).get(_SAFE_TO_EVICT) != "true":
@@ -226,12 +292,15 @@ class Forecast:
                 return f"its local volume {claim} is on {name}, which then {obstacle}"
         return ""
 
-    def _deleted_object(self, pod: Object, owner: Owner) -> Ref | None:
+    def _deleted_object(self, owner: Owner, *pods: Object) -> Ref | None:
         if not self._disruption.reconfigured.isdisjoint((owner.ref, *owner.parents)):
             return None
-        return requirements.deleted_object(pod, self._cluster, self._disruption.deleted)
+        refs = (requirements.deleted_object(pod, self._cluster, self._disruption.deleted) for pod in pods)
+        return next(filter(None, refs), None)
 
     def _lacking_object(self, fate: Fate, owner: Owner) -> str:
-        if ref := self._deleted_object(fate.pod, owner):
+        # The containers of a pod that keeps running may restart, too.
+        kept = [fate.pod] if fate.action == "keep" else []
+        if ref := self._deleted_object(owner, fate.next_pod, *kept):
             return f"its {ref.kind} {ref.name} is deleted"
-        return "" if fate.action == "keep" else requirements.missing_object(fate.pod, self._cluster)
+        return "" if kept else requirements.missing_object(fate.next_pod, self._cluster)

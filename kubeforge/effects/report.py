@@ -53,9 +53,10 @@ def bounded(texts: Sequence[str], advice: str = "") -> list[str]:
 
 
 def describe(effect: model.WorkloadEffect) -> str:
-    """Return one line about a workload that would be harmed, or would stop the change."""
-    verb = _VERBS.get(effect.outcome, "would restart")
-    return clip(f"{effect.workload}: {_count(effect)} {verb} ({effect.cause}): ") + clip(effect.reason)
+    """Return one line about a workload that would be harmed or deleted, or would stop the change."""
+    verb = _VERBS.get(effect.outcome, "would be deleted" if effect.outcome == "deleted" else "would restart")
+    summary = clip(f"{effect.workload}: {_count(effect)} {verb} ({effect.cause})")
+    return f"{summary}: {clip(effect.reason)}" if effect.reason else summary
 
 
 def is_left_behind(loss: model.DataLoss) -> bool:

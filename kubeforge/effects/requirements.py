@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Mapping
 from fractions import Fraction
 
-from control_plane.api import meta, pod_references, quantity
+from control_plane.api import meta, pod_references, pvc_matching, quantity
 from control_plane.api.meta import Object
 from kubeforge.effects.model import Ref
 from kubeforge.effects.snapshot import Snapshot
@@ -35,7 +35,14 @@ def missing_object(pod: Object, cluster: Snapshot) -> str:
                 return f"its {ref.kind} {ref.name} does not exist"
             if found and meta.is_deleting(found):
                 return f"its {ref.kind} {ref.name} is being deleted"
+            if ref.kind == PVC and not found["spec"].get("volumeName") and not _awaits_a_pod(found, cluster):
+                return f"its {ref.kind} {ref.name} is not bound"
     return ""
+
+
+def _awaits_a_pod(claim: Object, cluster: Snapshot) -> bool:
+    storage_class = cluster.get("StorageClass", "", pvc_matching.storage_class_of(claim)) or {}
+    return storage_class.get("volumeBindingMode") == "WaitForFirstConsumer"
 
 
 def deleted_object(pod: Object, cluster: Snapshot, deleted: Mapping[Ref, str]) -> Ref | None:

@@ -18,6 +18,8 @@ _WHOLE = (
     resources.PODS,
     resources.PERSISTENT_VOLUMES,
     resources.PERSISTENT_VOLUME_CLAIMS,
+    resources.STORAGE_CLASSES,
+    resources.CONTROLLER_REVISIONS,
     resources.RESOURCE_QUOTAS,
     resources.SERVICES,
     *webhooks.CONFIGURATIONS,

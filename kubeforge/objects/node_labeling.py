@@ -4,7 +4,7 @@ An annotation on the Node records those that came from the inventory, so that ot
 `node_updates` applies them without stopping a workload's pods at once.
 """
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 
 import msgspec
 import yaml
@@ -97,8 +97,18 @@ def admits_pods_again(inventory: model.Inventory, machine: model.Machine) -> boo
     return "kubelet" in upstream.upstream_components(inventory, machine)
 
 
-def why_displaced(pod: Object, old_node: Object, new_node: Object, *, is_admitted_again: bool) -> str:
+def why_displaced(
+    pod: Object, old_node: Object, new_node: Object, *, daemon_set: Object | None, is_admitted_again: bool
+) -> str:
     """Return the change of a Node that stops a pod, now or when its toleration expires, or ""."""
+    cause = _why_unfit(pod, old_node, new_node, checks_labels=is_admitted_again)
+    if cause or daemon_set is None:
+        return cause
+    as_template = controllers.with_daemon_placement(pod, daemon_set)
+    return _why_unfit(as_template, old_node, new_node, checks_labels=True)
+
+
+def _why_unfit(pod: Object, old_node: Object, new_node: Object, *, checks_labels: bool) -> str:
     name, old = old_node["metadata"]["name"], list(map(_normalize, old_node["spec"].get("taints") or ()))
     for taint in new_node["spec"].get("taints") or ():
         if taint["effect"] == "NoExecute" and _normalize(taint) not in old:
@@ -107,9 +117,9 @@ def why_displaced(pod: Object, old_node: Object, new_node: Object, *, is_admitte
             first = next((item for item in tolerated if tolerations.tolerates_taint(item, taint)), None)
             if first is None or first.get("tolerationSeconds") is not None:
                 return f"{name} gets the taint {describe_taint(taint)}"
-    if is_admitted_again or controllers.is_daemon(pod):
+    if checks_labels:
         fits = [node_affinity.matches_required_affinity(pod["spec"], node) for node in (old_node, new_node)]
-        return describe_change("labels", old_node, new_node) if fits == [True, False] else ""
+        return describe_change("labels", pod, old_node, new_node) if fits == [True, False] else ""
     return ""
 
 
@@ -128,10 +138,30 @@ def respelled_labels(old_node: Object, new_node: Object) -> list[str]:
     return changes
 
 
-def describe_change(what: str, old_node: Object, new_node: Object) -> str:
-    """Return the cause of an effect on a pod, with a change of labels that the user did not make."""
-    respelled = respelled_labels(old_node, new_node)
-    return ": ".join([f"the {what} of {old_node['metadata']['name']} change", *respelled[:2]])
+def describe_change(what: str, pod: Object, old_node: Object, new_node: Object) -> str:
+    """Return the cause of an effect on a pod, with the changed labels that the pod selects."""
+    old, new = labels_of(old_node), labels_of(new_node)
+    changes = respelled_labels(old_node, new_node) or [
+        _describe_label(key, old.get(key), new.get(key))
+        for key in dict.fromkeys(selected_labels(pod["spec"]))
+        if old.get(key) != new.get(key)
+    ]
+    return ": ".join([f"the {what} of {old_node['metadata']['name']} change", *changes[:2]])
+
+
+def selected_labels(spec: Object) -> Iterator[str]:
+    """Yield the keys of the node labels that decide where a pod may run."""
+    yield from spec.get("nodeSelector") or ()
+    affinity = (spec.get("affinity") or {}).get("nodeAffinity") or {}
+    required = affinity.get("requiredDuringSchedulingIgnoredDuringExecution") or {}
+    for term in required.get("nodeSelectorTerms") or ():
+        yield from (rule["key"] for rule in term.get("matchExpressions") or ())
+
+
+def _describe_label(key: str, old: str | None, new: str | None) -> str:
+    if old is None:
+        return f"{key}={new} is added"
+    return f"{key}={old} is removed" if new is None else f"{key}={old} becomes {key}={new}"
 
 
 def _as_yaml_reads(text: str) -> str:

@@ -33,7 +33,7 @@ async def update_without_evictions(
     """Apply as much as stops no pod. Return the patch, and whether `update_with_evictions` has work left."""
     whole = functools.partial(node_labeling.patch, inventory, machine)
     # An interrupted run may have evicted the last pod, whose workload has yet to recover.
-    if _is_pending(node) and _selector(inventory, machine, node, whole(node)):
+    if _is_pending(node) and _may_displace(node, whole(node)):
         return {}, True
     for build in (whole, functools.partial(node_labeling.opening_patch, inventory, machine)):
         if not await _displaced_pods(api, inventory, machine, node, build(node)):
@@ -74,7 +74,9 @@ async def _vacate(
     consent: Consent,
 ) -> None:
     node = await api.get(resources.NODES, machine.name)
-    is_displaced = _selector(inventory, machine, node, node_labeling.patch(inventory, machine, node))
+    is_displaced = await _selector(
+        api, inventory, machine, node, node_labeling.patch(inventory, machine, node)
+    )
     if is_displaced is None:
         return
     downtime = recovery.Downtime(report, is_forceful=False) if consent.downtime else None
@@ -99,22 +101,32 @@ def _is_pending(node: Object) -> bool:
     return any(taint["key"] == node_labeling.PENDING_TAINT for taint in node["spec"].get("taints") or ())
 
 
-def _selector(
-    inventory: model.Inventory, machine: model.Machine, node: Object, patch: Object
-) -> controllers.Selector | None:
-    """Return a selector for the pods that a patch stops, or None if it cannot stop any."""
+def _may_displace(node: Object, patch: Object) -> bool:
     future, old_taints = node_labeling.patched(node, patch), node["spec"].get("taints") or ()
     new_effects = {taint["effect"] for taint in future["spec"]["taints"] if taint not in old_taints}
-    if "NoExecute" not in new_effects and "labels" not in patch.get("metadata", {}):
+    return "NoExecute" in new_effects or "labels" in patch.get("metadata", {})
+
+
+async def _selector(
+    api: rest.Client, inventory: model.Inventory, machine: model.Machine, node: Object, patch: Object
+) -> controllers.Selector | None:
+    """Return a selector for the pods that a patch stops, or None if it cannot stop any."""
+    if not _may_displace(node, patch):
         return None
-    again = node_labeling.admits_pods_again(inventory, machine)
-    return lambda pod: bool(node_labeling.why_displaced(pod, node, future, is_admitted_again=again))
+    future, again = node_labeling.patched(node, patch), node_labeling.admits_pods_again(inventory, machine)
+    daemon_sets = {meta.uid_of(item): item for item in (await api.list(resources.DAEMON_SETS)).items}
+
+    def is_displaced(pod: Object) -> bool:
+        owner = daemon_sets.get(controllers.workload_of(pod).uid)
+        return bool(node_labeling.why_displaced(pod, node, future, daemon_set=owner, is_admitted_again=again))
+
+    return is_displaced
 
 
 async def _displaced_pods(
     api: rest.Client, inventory: model.Inventory, machine: model.Machine, node: Object, patch: Object
 ) -> list[Object]:
-    if (is_displaced := _selector(inventory, machine, node, patch)) is None:
+    if (is_displaced := await _selector(api, inventory, machine, node, patch)) is None:
         return []
     pods = (await api.list(resources.PODS, field_selector=f"spec.nodeName={machine.name}")).items
     return [

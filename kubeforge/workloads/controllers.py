@@ -19,6 +19,10 @@ CONTROLLERS = {
     ("batch/v1", "Job"): resources.JOBS,
     ("v1", "ReplicationController"): resources.REPLICATION_CONTROLLERS,
 }
+REVISION_LABEL = "controller-revision-hash"
+GENERATION_LABEL = "pod-template-generation"
+TEMPLATE_GENERATION = "deprecated.daemonset.template.generation"
+"""The annotation of a DaemonSet whose value its new pods get as `GENERATION_LABEL`."""
 _MIRROR_POD_ANNOTATION = "kubernetes.io/config.mirror"
 _PROBE_NAMESPACES = ("kubeforge-verify", "kubeforge-check-")
 """Where a killed run leaves its own test pods."""
@@ -98,6 +102,47 @@ def is_covered_by(pod: Object, pdb: Object) -> bool:
     return meta.namespace_of(pod) == meta.namespace_of(pdb) and selector.matches(meta.labels_of(pod))
 
 
+def is_below_partition(pod: Object, controller: Object) -> bool:
+    """Return whether a StatefulSet recreates a pod from its current revision, and not from its template.
+
+    Source: `newVersionedStatefulSetPod` in upstream's StatefulSet controller.
+    """
+    strategy = controller["spec"].get("updateStrategy")
+    if not strategy or is_daemon(pod) or (index := _index_of(pod, controller)) is None:
+        return False
+    if (rolling := strategy.get("rollingUpdate")) is not None:
+        return bool(index < rolling.get("partition", 0))
+    updated_from = (controller.get("status") or {}).get("currentReplicas", 0)
+    return bool(strategy.get("type") == "RollingUpdate" and index < updated_from)
+
+
+def _index_of(pod: Object, stateful_set: Object) -> int | None:
+    """Return a pod's position among the replicas, which is its ordinal unless those have another start."""
+    suffix = meta.name_of(pod).rpartition("-")[2]
+    return int(suffix) - _first_ordinal(stateful_set) if suffix.isdecimal() else None
+
+
+def _first_ordinal(stateful_set: Object) -> int:
+    return int((stateful_set["spec"].get("ordinals") or {}).get("start", 0))
+
+
+def with_daemon_placement(pod: Object, daemon_set: Object | None) -> Object:
+    """Return a pod with the selector, affinity and tolerations by which its DaemonSet chooses nodes.
+
+    The pod's own affinity only names its node. Source: `NodeShouldRunDaemonPod` in upstream's controller.
+    """
+    if not daemon_set or not (template := daemon_set["spec"].get("template")):
+        return pod
+    spec, own = template["spec"], pod["spec"].get("tolerations") or ()
+    defaults = [item for item in own if item.get("key", "").startswith("node.kubernetes.io/")]
+    placement = {
+        "nodeSelector": spec.get("nodeSelector") or {},
+        "affinity": spec.get("affinity") or {},
+        "tolerations": [*(spec.get("tolerations") or ()), *defaults],
+    }
+    return pod | {"spec": pod["spec"] | placement}
+
+
 def list_names(names: Iterable[object]) -> str:
     """Return the first few names, and how many others there are."""
     texts = sorted(map(str, names))
@@ -164,20 +209,19 @@ class Replicas(msgspec.Struct, frozen=True):
             return self._stateful_set_obstacle(self.controller, pod, is_awaited)
         if self.workload.kind != "DaemonSet":
             return ""
-        tolerated = pod["spec"].get("tolerations") or ()
+        tolerated = with_daemon_placement(pod, self.controller)["spec"].get("tolerations") or ()
         for taint in (node["spec"].get("taints") or ()) if node else ():
             if taint["effect"] == "NoSchedule" and not tolerations.tolerations_tolerate_taint(
                 tolerated, taint
             ):
                 return f"its DaemonSet does not tolerate the node's taint {taint['key']}"
-        newest = meta.annotations_of(self.controller).get("deprecated.daemonset.template.generation")
-        return self._failing_revision(pod, "pod-template-generation", newest, is_awaited)
+        newest = meta.annotations_of(self.controller).get(TEMPLATE_GENERATION)
+        return self._failing_revision(pod, GENERATION_LABEL, newest, is_awaited)
 
     def _stateful_set_obstacle(self, controller: Object, pod: Object, is_awaited: Selector) -> str:
-        """Source: `processReplica` and `newVersionedStatefulSetPod` in upstream's StatefulSet controller."""
-        spec, status = controller["spec"], controller.get("status") or {}
-        start, suffix = (spec.get("ordinals") or {}).get("start", 0), meta.name_of(pod).rpartition("-")[2]
-        if not suffix.isdecimal() or not 0 <= (index := int(suffix) - start) < (self.desired or 0):
+        """Source: `processReplica` in upstream's StatefulSet controller."""
+        start, index = _first_ordinal(controller), _index_of(pod, controller)
+        if index is None or not 0 <= index < (self.desired or 0):
             return "its StatefulSet is being scaled down, and would not recreate it"
         awaited = {meta.name_of(other): other for other in self.pods if is_awaited(other)}
         for ordinal in range(start, start + index) if self.is_ordered else ():
@@ -185,14 +229,10 @@ class Replicas(msgspec.Struct, frozen=True):
                 return f"its StatefulSet would not recreate it while {name} is not ready"
             if is_unschedulable(awaited[name]):
                 break  # The missing pods follow this one.
-        strategy = spec.get("updateStrategy") or {}
-        if strategy.get("type") != "OnDelete":
-            rolling = strategy.get("rollingUpdate")
-            if index < (status.get("currentReplicas", 0) if rolling is None else rolling.get("partition", 0)):
-                return ""
-        return self._failing_revision(
-            pod, "controller-revision-hash", status.get("updateRevision"), is_awaited
-        )
+        if is_below_partition(pod, controller):
+            return ""
+        newest = (controller.get("status") or {}).get("updateRevision")
+        return self._failing_revision(pod, REVISION_LABEL, newest, is_awaited)
 
     def _failing_revision(self, pod: Object, label: str, newest: str | None, is_awaited: Selector) -> str:
         """A rollout that is stuck spares the old pods, but their replacements get the new template."""

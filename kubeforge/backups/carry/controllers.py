@@ -22,7 +22,6 @@ CONTROLLERS: Final = (
     ),
 )
 PREFIXES: Final = (*CONTROLLERS, AUTOSCALERS)
-_TEMPLATE_GENERATION: Final = "deprecated.daemonset.template.generation"
 _MAX_OWNER_DEPTH: Final = 20
 _MANAGED_BY: Final = {
     "Pod": {kind for kind in controllers.CONTROLLERS if kind[1] != "Deployment"},
@@ -182,11 +181,14 @@ def merge_controllers(merge: datasets.Merge, owners: Owners) -> set[str]:
 
 def _with_template_generation(restored: Object, live: Object) -> Object:
     """A DaemonSet takes the pods with its template's number for current, so the number must not go back."""
-    number = meta.annotations_of(live).get(_TEMPLATE_GENERATION, "")
+    number = meta.annotations_of(live).get(controllers.TEMPLATE_GENERATION, "")
     if not (number.isascii() and number.isdecimal()):
         return restored
     is_changed = restored["spec"].get("template") != live["spec"].get("template")
-    annotations = {**meta.annotations_of(restored), _TEMPLATE_GENERATION: str(int(number[:18]) + is_changed)}
+    annotations = {
+        **meta.annotations_of(restored),
+        controllers.TEMPLATE_GENERATION: str(int(number[:18]) + is_changed),
+    }
     return meta.with_metadata(restored, annotations=annotations)
 
 

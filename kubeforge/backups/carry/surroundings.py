@@ -7,7 +7,7 @@ from typing import Final
 from control_plane.api import meta, pod_references
 from control_plane.api.meta import Object
 from kubeforge.backups.carry import datasets, volumes
-from kubeforge.objects import restore_leftovers
+from kubeforge.objects import node_labeling, restore_leftovers
 from kubeforge.workloads import controllers
 
 _SERVICES, _ENDPOINTS = "/registry/services/specs/", "/registry/services/endpoints/"
@@ -32,7 +32,7 @@ def merge_nodes(merge: datasets.Merge, running: Sequence[Object]) -> None:
     """Give the Nodes their present status, and no taint or label that would remove a running pod."""
     selected = defaultdict[str, set[str]](set)
     for pod in running:
-        selected[pod["spec"]["nodeName"]].update(_selected_labels(pod["spec"]))
+        selected[pod["spec"]["nodeName"]].update(node_labeling.selected_labels(pod["spec"]))
     for key, saved in merge.saved.below(datasets.NODES).items():
         if not (live := merge.live.objects.get(key)):
             continue
@@ -78,14 +78,6 @@ def _is_observed(taint: Object) -> bool:
     return bool(taint["key"].startswith("node.kubernetes.io/")) and not taint["key"].endswith(
         "/unschedulable"
     )
-
-
-def _selected_labels(spec: Object) -> Iterator[str]:
-    yield from spec.get("nodeSelector") or ()
-    affinity = (spec.get("affinity") or {}).get("nodeAffinity") or {}
-    required = affinity.get("requiredDuringSchedulingIgnoredDuringExecution") or {}
-    for term in required.get("nodeSelectorTerms") or ():
-        yield from (rule["key"] for rule in term.get("matchExpressions") or ())
 
 
 def merge_endpoints(merge: datasets.Merge) -> None:
