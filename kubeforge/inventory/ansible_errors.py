@@ -42,6 +42,8 @@ def to_config_error(error: AnsibleError, locations: source_locations.SourceLocat
     cause: BaseException | None = error
     location = ""
     while cause is not None:
+        if isinstance(cause, errors.ConfigError):
+            return errors.ConfigError(cause.problems, hint=hint_for_problems([]))
         origin = Origin.get_tag(getattr(cause, "obj", None)) or getattr(cause, "obj", None)
         if isinstance(origin, Origin) and origin.path:
             file = locations.display_name(origin.path)
@@ -158,7 +160,8 @@ def _locate_ini_error(file: Path, display_name: str) -> str:
     plugin._origin = Origin(path=str(file), line_num=0)
     try:
         content = text.decode(file.read_bytes(), display_name)
-        plugin._parse(text.clean_ini(content).splitlines())
+        text.check_ini_names(content, display_name)
+        plugin._parse(content.splitlines())
     except errors.ConfigError as error:
         return error.message
     except (AnsibleError, ValueError) as error:

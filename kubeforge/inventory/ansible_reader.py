@@ -5,11 +5,12 @@ lazily. Ansible caches globally: a new `AnsibleInventory` clears the caches and 
 Warnings about skipped parts of an inventory are treated as errors.
 """
 
+import contextlib
 import getpass
 import os
 import re
 import sys
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -41,6 +42,7 @@ from kubeforge.inventory import (
     source_locations,
     text,
     vault_tracking,
+    yaml_reader,
 )
 
 controller.setup()
@@ -58,35 +60,45 @@ _HARMLESS_WARNINGS = re.compile(
 
 
 class _Loader(DataLoader):  # type: ignore[misc]  # ansible has no types
-    """A loader that tolerates byte-order marks, UTF-16 and typographic quotes."""
+    """A loader that accepts byte-order marks, and names the line that cannot be read."""
 
-    _reads_yaml = False
+    def __init__(self, display_name: Callable[[str], str]) -> None:
+        super().__init__()
+        self._display_name = display_name
+        self._decode: Callable[[bytes, str], str] = _decode_ini
 
-    def _decrypt_if_vault_data(self, b_data: bytes) -> tuple[bytes, bool]:
-        utf8_data = AnsibleTagHelper.tag_copy(b_data, text.to_utf8(bytes(b_data)))
-        return super()._decrypt_if_vault_data(utf8_data)  # type: ignore[no-any-return]
+    def load_from_file(self, *arguments: Any, **options: Any) -> Any:
+        with self._decoding_with(yaml_reader.decode):
+            return super().load_from_file(*arguments, **options)
 
-    def get_text_file_contents(self, file_name: str, encoding: str | None = None) -> str:
-        self._reads_yaml = True
+    def get_text_file_contents(self, file_name: str, encoding: str | None = None) -> Any:
+        """Lookups call this directly."""
+        with self._decoding_with(text.decode if self._decode is _decode_ini else self._decode):
+            return super().get_text_file_contents(file_name, encoding)
+
+    @contextlib.contextmanager
+    def _decoding_with(self, decode: Callable[[bytes, str], str]) -> Iterator[None]:
+        previous, self._decode = self._decode, decode
         try:
-            return super().get_text_file_contents(file_name, encoding)  # type: ignore[no-any-return]
+            yield
         finally:
-            self._reads_yaml = False
+            self._decode = previous
 
     def _get_file_contents(self, file_name: str) -> tuple[bytes, bool]:
-        """Read and clean up a file. Ansible calls this directly only for INI inventories."""
-        data, show_content = super()._get_file_contents(file_name)
-        if self._reads_yaml:
-            clean_data = text.repair_comment_encoding(bytes(data))
-        else:
-            clean_data = text.clean_ini(text.decode(bytes(data), file_name)).encode()
-        return AnsibleTagHelper.tag_copy(data, clean_data), show_content
+        """Return a file as UTF-8, and whether it was not a vault. The INI plugin calls this directly."""
+        data, is_plain = super()._get_file_contents(file_name)
+        name = self._display_name(file_name)
+        content = self._decode(bytes(data), name).encode()
+        if is_plain and vault.is_encrypted(content):  # A byte-order mark hides a vault from Ansible.
+            plaintext, is_plain = self._decrypt_if_vault_data(AnsibleTagHelper.tag_copy(data, content))
+            content = self._decode(bytes(plaintext), name).encode()
+        return AnsibleTagHelper.tag_copy(data, content), is_plain
 
-    def load(
-        self, data: str, file_name: str | None = None, show_content: bool = True, json_only: bool = False
-    ) -> Any:
-        clean_data = AnsibleTagHelper.tag_copy(data, text.clean_yaml(str(data)))
-        return super().load(clean_data, file_name, show_content, json_only)
+
+def _decode_ini(data: bytes, display_name: str) -> str:
+    content = text.decode(data, display_name)
+    text.check_ini_names(content, display_name)
+    return content
 
 
 class _PromptedSecret(vault.VaultSecret):  # type: ignore[misc]
@@ -137,12 +149,12 @@ class AnsibleInventory:
         """
         _clear_caches()
         self._skipped_parts = skipped_parts
-        self._loader = _Loader()
+        files = [Path(path) for path in sources.paths if "," not in path]
+        self.locations = source_locations.SourceLocations(files, _expand_host_pattern)
+        self._loader = _Loader(self.locations.display_name)
         secrets = _vault_secrets(sources, self._loader)
         self._loader.set_vault_secrets(secrets)
         vault.VaultSecretsContext._current = vault.VaultSecretsContext(secrets)
-        files = [Path(path) for path in sources.paths if "," not in path]
-        self.locations = source_locations.SourceLocations(files, _expand_host_pattern)
         with DeferredWarningContext(variables={}) as warnings, ansible_hooks.reading():
             try:
                 # Use absolute paths as Ansible's commands do. It finds no group_vars for a bare file name.

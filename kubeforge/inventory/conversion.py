@@ -2,7 +2,7 @@
 
 import os
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -97,9 +97,9 @@ class _MachineFiles:
         return _read_only_document(file) if (file := self._find(path)) else None
 
 
-def _read_text(path: Path) -> str:
+def _read_text(path: Path, decode: Callable[[bytes, str], str] = text.decode) -> str:
     try:
-        return text.decode(path.read_bytes(), str(path))
+        return decode(path.read_bytes(), str(path))
     except OSError as error:
         raise errors.ConfigError([f"{path}: cannot be read: {error.strerror}"]) from error
 
@@ -138,7 +138,7 @@ def _import_inventory(kind: str, sources: model.Sources) -> Imported:
 
 def add_corefile(path: Path, result: Imported) -> None:
     """Add a Corefile, or CoreDNS's ConfigMap. Raises: errors.ConfigError when it cannot be read."""
-    content = _read_text(path)
+    content = _read_text(path, text.decode_yaml)
     if re.search(r'kind"?: "?ConfigMap', content):
         for document in yaml_reader.read_all_documents(path):
             for config_map in (document.get("items") if isinstance(document, dict) else None) or [document]:

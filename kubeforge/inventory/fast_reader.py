@@ -187,7 +187,7 @@ def read(sources: model.Sources) -> PlainInventory | None:
     if any((path.parent / name).exists() for name in ("group_vars", "host_vars")):
         return None
     try:
-        content = text.clean_yaml(text.decode(path.read_bytes(), str(path)))
+        content = yaml_reader.decode(path.read_bytes(), str(path))
         return PlainInventory(path, yaml_reader.load_with_nodes(content, _plain_nodes))
     except _NeedsAnsible, OSError, errors.ConfigError, yaml.YAMLError:
         return None

@@ -34,6 +34,7 @@ from kubeforge.inventory import (
     pool_sizes,
     scalar_text,
     source_locations,
+    text,
     validate,
     validate_provisioned,
     validate_text,
@@ -318,8 +319,8 @@ class Reader:
                 return True
         return False
 
-    def add_problem(self, keys: source_locations.Keys, text: str) -> None:
-        self.problems.append(f"{self.locate_key(keys)}: {text}")
+    def add_problem(self, keys: source_locations.Keys, reason: str) -> None:
+        self.problems.append(f"{self.locate_key(keys)}: {reason}")
 
     def host_key_path(self, name: str) -> source_locations.Keys:
         groups = self.roles_by_machine.get(name)
@@ -617,6 +618,9 @@ class Reader:
                 self.add_problem(
                     (*host_keys, name), f"{value!r}: a value in [group:vars] cannot be followed by a comment"
                 )
+                del merged_variables[name]
+            elif lookalike := text.name_lookalike(value):
+                self.add_problem((*host_keys, name), f"{value!r} contains {lookalike}; remove it")
                 del merged_variables[name]
             elif name == "ansible_port" and value and not value.isdecimal():
                 self.add_problem((*host_keys, name), f"{value!r} is not a port number")

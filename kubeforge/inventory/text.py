@@ -1,37 +1,23 @@
-"""Normalizes text files: byte-order marks, UTF-16, and word processors' spaces and quotes.
+"""Turns users' files into text. Nothing is guessed or repaired: what cannot be read is an error.
 
-Spaces and quotes are replaced only where they are syntax, never inside values. Line numbers do not change.
+Web pages and word processors leave characters that look like spaces or quotes. In a value they are kept. In
+a name or an indentation they are an error, because the setting would silently belong to another key.
 """
 
-import codecs
 import re
+import unicodedata
+
+import yaml
 
 from kubeforge import errors
 
-_BYTE_ORDER_MARKS = (
-    (codecs.BOM_UTF8, "utf-8-sig"),
-    (codecs.BOM_UTF32_LE, "utf-32"),  # before UTF-16, whose BOM is a prefix of this one
-    (codecs.BOM_UTF32_BE, "utf-32"),
-    (codecs.BOM_UTF16_LE, "utf-16"),
-    (codecs.BOM_UTF16_BE, "utf-16"),
-)
-_UNICODE_SPACES = "\u00a0\u1680\u2000-\u200a\u202f\u205f\u3000"
-_INVISIBLE = "\u200b-\u200d\u2060\ufeff"
-_NEEDS_NORMALIZATION = re.compile(f"[{_UNICODE_SPACES}{_INVISIBLE}“”„‟‘’‚‛]")
-_UNICODE_SPACE_PATTERN = re.compile(f"[{_UNICODE_SPACES}]")
-_INVISIBLE_PATTERN = re.compile(f"[{_INVISIBLE}]")
-_SPACE_NEAR_SYNTAX = re.compile(
-    # At the start and end of a line, and next to the separators of keys, values and items.
-    f"^[ {_UNICODE_SPACES}{_INVISIBLE}]+"
-    f"|(?<=[:,\\[{{-])[ {_UNICODE_SPACES}{_INVISIBLE}]+"
-    f"|[ {_UNICODE_SPACES}{_INVISIBLE}]+(?=[:#]|$)"
-)
-_CURLY_QUOTED = re.compile(
-    r"""(^|[\s\[{,:=])(?:[“”„‟]([^“”„‟"\\]*)[“”„‟]|[‘’‚‛]([^‘’‚‛'\\]*)[‘’‚‛])(?=\s*(?:[:,\]}#]|$)|\s)"""
-)
-_LATIN_COMMENT = re.compile(rb"^[ \t]*[#;].*[\x80-\xff].*$", re.MULTILINE)
-_ASCII_QUOTED = re.compile(r"""("(?:[^"\\]|\\.)*"|'[^']*')""")
-_BLOCK_SCALAR_START = re.compile(r"(?:^|[:\-]\s+)(?:![^\s]+\s+)?[|>][-+0-9]*\s*(?:#.*)?$")
+_LOOKALIKE_SPACE = "[\u00a0\u1680\u2000-\u200d\u202f\u205f\u2060\u3000\ufeff]"
+_CURLY_QUOTE = "[\u2018-\u201f]"
+_LOOKALIKE = re.compile(f"{_LOOKALIKE_SPACE}|{_CURLY_QUOTE}")
+_IN_YAML_KEY = re.compile(f"^{_CURLY_QUOTE}|{_LOOKALIKE_SPACE}$")
+_IN_YAML_ENTRY = re.compile(rf"^(?:-|[\w./-]+:)?{_LOOKALIKE_SPACE}")
+_IN_YAML_INDENTATION = re.compile(rf"\n *{_LOOKALIKE_SPACE}")
+_IN_INI_NAME = re.compile(rf"^[^=#;]*?(?:{_LOOKALIKE.pattern})|^[^#;\"']*?{_LOOKALIKE_SPACE}(?= *\w+=)")
 _TEMPLATE = re.compile(r"{[{%#]|^#jinja2:")
 """Jinja's delimiters, and the header with which a text chooses other ones."""
 
@@ -41,104 +27,86 @@ def is_template(value: str) -> bool:
     return bool(_TEMPLATE.search(value))
 
 
-def to_utf8(data: bytes) -> bytes:
-    """Return marked or obvious UTF-16 and UTF-32 as UTF-8 without a mark, and anything else unchanged."""
-    encoding = next((name for bom, name in _BYTE_ORDER_MARKS if data.startswith(bom)), "")
-    if not encoding and len(data) > 3:
-        # Latin letters in UTF-16 have a zero in every second place.
-        encoding = {(True, False): "utf-16-be", (False, True): "utf-16-le"}.get(
-            (data[0] == 0, data[1] == 0), ""
-        )
-    if not encoding:
-        return data
-    try:
-        return data.decode(encoding).encode()
-    except UnicodeDecodeError:
-        return data
-
-
-def repair_comment_encoding(data: bytes) -> bytes:
-    """Replace invalid UTF-8 in comments, so that they can be in any encoding."""
-    return _LATIN_COMMENT.sub(lambda match: match.group().decode(errors="replace").encode(), data)
-
-
 def decode(data: bytes, display_name: str) -> str:
-    """Return a file's text. `display_name` is its name in messages.
+    """Return the text of a UTF-8 file. `display_name` is its name in messages.
 
-    Raises: errors.ConfigError for binary data, or for a legacy code page that would have to be guessed.
+    Raises: errors.ConfigError.
     """
-    data = to_utf8(data)
     try:
-        text = repair_comment_encoding(data).decode()
+        text = data.decode("utf-8-sig")
     except UnicodeDecodeError as error:
-        line = error.object.count(b"\n", 0, error.start) + 1
-        raise errors.ConfigError(
-            [
-                (
-                    f"{display_name}:{line}: not UTF-8: the byte 0x{error.object[error.start]:02x} "
-                    "belongs to another encoding"
-                )
-            ],
-            hint="save the file as UTF-8",
-        ) from error
+        raise _encoding_error(display_name, error.object, error.start) from error
     if "\0" in text:
-        raise errors.ConfigError([f"{display_name}: not a text file"])
+        raise _encoding_error(display_name, data, data.index(0))
     return text
 
 
-def clean_yaml(text: str) -> str:
-    """Normalize the spaces and quotes that are YAML syntax. Block scalars are unchanged."""
-    if not _NEEDS_NORMALIZATION.search(text):
-        return text
-    lines = []
-    block: int | None = None
-    for line in text.split("\n"):
-        if block is not None and (not line.strip() or _indent_width(line) > block):
-            lines.append(line)
-            continue
-        block = None
-        parts = _ASCII_QUOTED.split(line)
-        parts[::2] = [
-            _CURLY_QUOTED.sub(
-                _straighten_quotes, _SPACE_NEAR_SYNTAX.sub(_normalize_matched_spaces, unquoted_part)
-            )
-            for unquoted_part in parts[::2]
+def decode_yaml(data: bytes, display_name: str) -> str:
+    """Like `decode`, with the encodings of YAML: UTF-8, and UTF-16 with a byte-order mark."""
+    try:
+        return str(yaml.reader.Reader(data).buffer)[:-1].removeprefix("\ufeff")  # The reader appends a NUL.
+    except yaml.reader.ReaderError as error:
+        if error.encoding == "utf-8":
+            raise _encoding_error(display_name, data, error.position) from error
+        if error.encoding != "unicode":
+            raise errors.ConfigError([f"{display_name}: not valid UTF-16: {error.reason}"]) from error
+        if b"\0" in data:
+            raise _encoding_error(display_name, data, data.index(0)) from error
+        # The error's own position is not counted in bytes.
+        line = data.count(b"\n", 0, data.find(chr(error.character).encode())) + 1
+        cause = f"it has the control character U+{error.character:04X}"
+        raise errors.ConfigError([f"{display_name}:{line}: not valid YAML: {cause}"]) from error
+
+
+def _encoding_error(display_name: str, data: bytes, position: int) -> errors.ConfigError:
+    line, byte = data.count(b"\n", 0, position) + 1, data[position]
+    cause = f"not UTF-8: the byte 0x{byte:02x} belongs to another encoding, such as UTF-16 or Windows-1252"
+    if not byte:
+        cause = "not UTF-8 text: it has a zero byte, as binary files and UTF-16 do"
+    return errors.ConfigError([f"{display_name}:{line}: {cause}; save the file as UTF-8"])
+
+
+def name_lookalike(text: str) -> str:
+    """Return the name of the first character that only looks like a space or a quote, or nothing."""
+    match = _LOOKALIKE.search(text)
+    return f"U+{ord(match[0]):04X} ({unicodedata.name(match[0]).lower()})" if match else ""
+
+
+def check_yaml_names(content: str, display_name: str) -> None:
+    """Raise errors.ConfigError if an unquoted key or an indentation has a lookalike of a space or a quote."""
+    if not _LOOKALIKE.search(content):
+        return
+    previous: yaml.Token | None = None
+    try:
+        for token in yaml.scan(content, yaml.SafeLoader):
+            if isinstance(token, yaml.ScalarToken) and token.plain:
+                start = token.start_mark
+                source = content[start.index : token.end_mark.index]
+                is_value = isinstance(previous, yaml.ValueToken) and previous.start_mark.line == start.line
+                if match := (
+                    (not is_value and _IN_YAML_ENTRY.search(source))
+                    or (isinstance(previous, yaml.KeyToken) and _IN_YAML_KEY.search(source))
+                    or _IN_YAML_INDENTATION.search(source)
+                ):
+                    line_index = start.line + source.count("\n", 0, match.end())
+                    raise _lookalike_error(display_name, line_index, match)
+            if not isinstance(token, yaml.AnchorToken | yaml.TagToken):
+                previous = token
+    except yaml.YAMLError:
+        return  # The caller parses the text next, and reports this.
+
+
+def check_ini_names(content: str, display_name: str) -> None:
+    """Like `check_yaml_names`, for the groups, hosts and variable names of an INI inventory."""
+    for index, line in enumerate(content.splitlines() if _LOOKALIKE.search(content) else ()):
+        if match := _IN_INI_NAME.search(line.strip()):
+            raise _lookalike_error(display_name, index, match)
+
+
+def _lookalike_error(display_name: str, line_index: int, match: re.Match[str]) -> errors.ConfigError:
+    return errors.ConfigError(
+        [
+            f"{display_name}:{line_index + 1}: {name_lookalike(match[0][-1])} is neither a space nor a quote "
+            "here, and would become part of a name; retype the line, or put the text in plain quotes"
         ]
-        line = "".join(parts)
-        if _BLOCK_SCALAR_START.search(line):
-            block = _indent_width(line)
-        lines.append(line)
-    return "\n".join(lines)
-
-
-def clean_ini(text: str) -> str:
-    """Normalize spaces and quotes in an INI inventory, except inside ASCII quotes."""
-    if not _NEEDS_NORMALIZATION.search(text):
-        return text
-    parts = _ASCII_QUOTED.split(text)
-    parts[::2] = [
-        _CURLY_QUOTED.sub(_straighten_quotes, _normalize_spaces(unquoted_part))
-        for unquoted_part in parts[::2]
-    ]
-    return "".join(parts)
-
-
-def _normalize_spaces(text: str) -> str:
-    return _INVISIBLE_PATTERN.sub("", _UNICODE_SPACE_PATTERN.sub(" ", text))
-
-
-def _normalize_matched_spaces(match: re.Match[str]) -> str:
-    return _normalize_spaces(match.group())
-
-
-def _indent_width(line: str) -> int:
-    return len(line) - len(line.lstrip())
-
-
-def _straighten_quotes(match: re.Match[str]) -> str:
-    leading_text, double_quoted, single_quoted = match.groups()
-    return (
-        f'{leading_text}"{double_quoted}"'
-        if double_quoted is not None
-        else f"{leading_text}'{single_quoted}'"
     )

@@ -12,7 +12,6 @@ import yaml
 from ansible.parsing import vault
 
 from kubeforge import vault_values
-from kubeforge.inventory import text
 
 _TEMPLATE = re.compile(r"\{\{[^{}]*+\}\}|\{%[^{}]*+%\}")
 
@@ -23,15 +22,15 @@ def install() -> None:
 
 def _decrypt(library: vault.VaultLib, ciphertext: str | bytes) -> bytes:
     plaintext: bytes = library.decrypt_and_get_vault_id(ciphertext)[0]
-    content = text.to_utf8(bytes(plaintext)).decode(errors="replace")
-    vault_values.add(_values(content, is_file=isinstance(ciphertext, bytes)))
+    vault_values.add(_values(bytes(plaintext), is_file=isinstance(ciphertext, bytes)))
     return plaintext
 
 
-def _values(content: str, *, is_file: bool) -> Iterator[str]:
+def _values(plaintext: bytes, *, is_file: bool) -> Iterator[str]:
     """Yield the secret parts of a plaintext. The names in a file of variables are not secret."""
+    content = plaintext.decode("utf-8-sig", errors="replace")
     try:
-        document = yaml.compose(text.clean_yaml(content), yaml.CSafeLoader)
+        document = yaml.compose(plaintext, yaml.CSafeLoader)
     except yaml.YAMLError, RecursionError:
         document = None
     is_mapping = isinstance(document, yaml.MappingNode)

@@ -59,6 +59,13 @@ class Document:
         return f"{self.display_name}: {'.'.join(keys)}" if keys else self.display_name
 
 
+def decode(data: bytes, display_name: str) -> str:
+    """Return a YAML file's text. Raises: errors.ConfigError if it cannot be read, or would be misread."""
+    content = text.decode_yaml(data, display_name)
+    text.check_yaml_names(content, display_name)
+    return content
+
+
 def read(path: Path) -> Document:
     """Read a YAML file.
 
@@ -66,7 +73,7 @@ def read(path: Path) -> Document:
     """
     document = Document(path, str(path))
     try:
-        content = text.clean_yaml(text.decode(path.read_bytes(), document.display_name))
+        content = decode(path.read_bytes(), document.display_name)
     except FileNotFoundError as error:
         raise errors.ConfigError(
             [f"{path}: the inventory does not exist"],
@@ -74,10 +81,7 @@ def read(path: Path) -> Document:
         ) from error
     except OSError as error:
         raise errors.ConfigError([f"{path}: cannot be read: {error.strerror}"]) from error
-    try:
-        loader = _Loader(content)
-    except yaml.YAMLError as error:  # characters that YAML forbids
-        raise syntax_error(path, content, error) from error
+    loader = _Loader(content)
     try:
         node = loader.get_single_node()
         problems: list[str] = []
@@ -99,7 +103,7 @@ def read_all_documents(path: Path) -> list[Any]:
     Raises: errors.ConfigError when it is unreadable or not YAML.
     """
     try:
-        content = text.clean_yaml(text.decode(path.read_bytes(), str(path)))
+        content = decode(path.read_bytes(), str(path))
     except OSError as error:
         raise errors.ConfigError([f"{path}: cannot be read: {error.strerror}"]) from error
     try:
@@ -142,7 +146,13 @@ def syntax_error(path: Path, content: str, error: yaml.YAMLError) -> errors.Conf
     elif text_before.endswith("*") and (wildcard := re.match(r"[^\s,\]}]*", text_after)):
         # YAML reads the asterisk as the start of an alias.
         reason = f"{'*' + wildcard[0].removesuffix(':')!r} starts with *; put it in quotes"
-    return errors.ConfigError([f"{path}:{error_mark.line + 1}: not valid YAML: {reason}"])
+    # The parser may notice only on the next line that a key has no space after its colon.
+    line = error_mark.line
+    for candidate in (line, max(line - 1, 0)):
+        if lookalike := text.name_lookalike(lines[candidate]):
+            reason += f"; line {candidate + 1} has {lookalike}, which is neither a space nor a quote"
+            break
+    return errors.ConfigError([f"{path}:{line + 1}: not valid YAML: {reason}"])
 
 
 def _record_lines(

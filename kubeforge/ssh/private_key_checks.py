@@ -1,11 +1,10 @@
 """Checks private key files for `ssh`, which is stricter than paramiko and does not explain errors."""
 
+import codecs
 import os
 import re
 import shlex
 from pathlib import Path
-
-from kubeforge.inventory import text
 
 
 def is_public_key(data: bytes) -> bool:
@@ -33,8 +32,7 @@ def find_key_file_problem(path: Path) -> tuple[str, str] | None:
             f"{path} is a PuTTY key",
             f"convert it: puttygen {quoted_path} -O private-openssh -o {quoted_path}.openssh",
         )
-    decoded_data = text.to_utf8(data)
-    if decoded_data != data:
+    if data.startswith(codecs.BOM_UTF8) or b"\0-\0-" in data:  # UTF-16 has a zero beside each letter.
         return (
             f"the private key {path} was saved as Unicode text",
             "save it as plain text without a byte-order mark",

@@ -78,7 +78,7 @@ class Manifest:
 def read(source: ManifestText) -> Iterator[Manifest | Finding]:
     """Yield the objects in a file, and a finding for each parse error."""
     try:
-        text = texts.decode(source.data, source.path)
+        text = texts.decode_yaml(source.data, source.path)
     except errors.ConfigError as error:
         problem = error.problems[0].removeprefix(source.path)
         line_match = _LINE_NUMBER_PREFIX.match(problem)
@@ -116,8 +116,6 @@ def _parse_document(source: ManifestText, part: str, line_offset: int) -> Iterat
         line_number = 1 if source.rendered else line_offset + line
         return Finding(path=path, line=line_number, rule="syntax", message=message)
 
-    if part.lstrip().startswith("{"):
-        part = part.replace("\t", " ")  # JSON may be indented by tabs, YAML may not
     data = part.encode()
     try:
         value = yamltext.load(data)

@@ -34,7 +34,7 @@ def import_corefile(text: str) -> Imported:
     """Return the `dns` settings of a Corefile. All other directives are listed by line number."""
     result = Imported()
     try:
-        servers = _parse_corefile(text.removeprefix("\ufeff"))
+        servers = _parse_corefile(text)
     except ValueError as error:
         result.unsupported["Corefile"] = str(error)
         return result

@@ -97,7 +97,7 @@ def test_invalid_manifest_is_reported_with_line_number(text: str, line: int, mes
 def test_non_utf8_file_is_reported() -> None:
     (finding,) = _read(_MAP.encode() + b"data: {a: \xe9}\n")
     assert isinstance(finding, Finding)
-    assert (finding.line, finding.message) == (5, "not UTF-8: the byte 0xe9 belongs to another encoding")
+    assert finding.line == 5 and finding.message.startswith("not UTF-8: the byte 0xe9 belongs to another")
 
 
 def test_list_items_are_read_as_separate_manifests() -> None:
