@@ -1,6 +1,6 @@
 """Reads an inventory with Ansible, supporting all its formats, plugins, vaults and templates.
 
-Importing Ansible takes half a second, so only this module and its helpers do, and `load` imports them
+Importing Ansible takes half a second, so only this module and its helpers do, and others import them
 lazily. Ansible caches globally: a new `AnsibleInventory` clears the caches and invalidates the previous one.
 Warnings about skipped parts of an inventory are treated as errors.
 """

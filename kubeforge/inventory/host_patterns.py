@@ -1,5 +1,9 @@
 """Resolves Ansible's host patterns, such as `workers:!w1`, with Ansible's own code."""
 
+lazy from ansible.errors import AnsibleError
+lazy from ansible.inventory import manager
+lazy from ansible.parsing.dataloader import DataLoader
+
 from kubeforge import errors
 from kubeforge.inventory import model
 
@@ -9,10 +13,6 @@ def resolve_host_pattern(inventory: model.Inventory, pattern: str) -> frozenset[
 
     Raises: errors.UsageError if a part of the pattern or all of it matches nothing.
     """
-    from ansible.errors import AnsibleError
-    from ansible.inventory import manager
-    from ansible.parsing.dataloader import DataLoader
-
     hosts = manager.InventoryManager(DataLoader(), parse=False)
     groups = {name: getattr(inventory, name) for name in (*model.GROUPS, "cluster")}
     groups |= {

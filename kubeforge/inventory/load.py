@@ -8,7 +8,6 @@ import functools
 import ipaddress
 import re
 import socket
-import typing
 from collections.abc import Callable, Collection, Mapping
 from pathlib import Path
 from typing import Any
@@ -21,7 +20,6 @@ from kubeforge.inventory import (
     ansible_config,
     clouds,
     connection,
-    fast_reader,
     former_names,
     hybrid,
     kubespray,
@@ -42,12 +40,8 @@ from kubeforge.inventory import (
 from kubeforge.inventory.importers import kubespray as kubespray_importer
 from kubeforge.inventory.importers import result, ssh, tracking
 from kubeforge.state import local as states
+lazy from kubeforge.inventory import ansible_reader, ansible_variables
 
-if typing.TYPE_CHECKING:
-    from kubeforge.inventory import ansible_reader as readings
-    from kubeforge.inventory import ansible_variables
-
-    Variables = ansible_variables.Variables | fast_reader.Variables
 Resolve = Callable[[str], str]
 KUBEFORGE_VARIABLES = ("kubeforge_address", "kubeforge_node_labels", "kubeforge_node_taints", "kubelet")
 _HINT = "correct the inventory; nothing was changed"
@@ -74,13 +68,6 @@ def load(
     Raises: errors.ConfigError with every error found.
     """
     sources = source if isinstance(source, model.Sources) else model.Sources(paths=(str(source),))
-    fast_inventory = fast_reader.read(sources)
-    if fast_inventory is not None:
-        reader = Reader(fast_inventory)
-        inventory = _build_inventory(reader, sources, resolve)
-        # Only Ansible's reader knows the line numbers for messages.
-        if not (reader.problems or inventory.invalid_values or inventory.tolerated_values):
-            return inventory
     reader = open_reader(sources)
     inventory = _build_inventory(reader, sources, resolve)
     if reader.problems:
@@ -206,9 +193,7 @@ def open_reader(sources: model.Sources, skipped_parts: list[str] | None = None) 
                 [f"{path}: Ansible does not recognize the extension {path.suffix}, only {suffix}"],
                 hint=f"rename the file to {path.with_suffix(suffix).name}",
             )
-    from kubeforge.inventory import ansible_reader as reading
-
-    return Reader(reading.AnsibleInventory(sources, skipped_parts))
+    return Reader(ansible_reader.AnsibleInventory(sources, skipped_parts))
 
 
 def _state_anchor_path(first_source: str) -> Path:
@@ -272,7 +257,7 @@ def _cloud_inventory(
 class Reader:
     """Extracts KubeForge's settings and machines from a parsed inventory, and collects errors."""
 
-    def __init__(self, reading: readings.AnsibleInventory | fast_reader.PlainInventory) -> None:
+    def __init__(self, reading: ansible_reader.AnsibleInventory) -> None:
         self._parsed_inventory = reading
         self.problems: list[str] = []
         self.hint = ""
@@ -287,7 +272,7 @@ class Reader:
         self.locator = locator.Locator(self.add_problem)
         self._kubelets_by_pool: dict[str, Any] = {}
         self._checked_variable_names: set[str] = set()
-        self._variables_by_host: dict[str, Variables] = {}
+        self._variables_by_host: dict[str, ansible_variables.Variables] = {}
         self.roles_by_machine: dict[str, tuple[str, ...]] = {}
         """The KubeForge groups of each host."""
         kubespray_groups = set(kubespray.GROUPS)
@@ -327,7 +312,12 @@ class Reader:
         return ("all", "children", groups[0], "hosts", name) if groups else ("all", "hosts", name)
 
     def _evaluate_or_report(
-        self, variables: Variables, name: str, keys: source_locations.Keys, *, is_imported: bool = False
+        self,
+        variables: ansible_variables.Variables,
+        name: str,
+        keys: source_locations.Keys,
+        *,
+        is_imported: bool = False,
     ) -> Any:
         """Evaluate a variable. On failure, record the error and return None."""
         try:
@@ -369,7 +359,9 @@ class Reader:
         """Evaluate the variables in `names`, skipping those that the host does not have."""
         return self._evaluate_variables(self._host_variables(host), names)
 
-    def _evaluate_variables(self, variables: Variables, names: Collection[str]) -> dict[str, Any]:
+    def _evaluate_variables(
+        self, variables: ansible_variables.Variables, names: Collection[str]
+    ) -> dict[str, Any]:
         return {
             name: self._evaluate_or_report(variables, name, ("all", "vars", name))
             for name in names
@@ -454,7 +446,9 @@ class Reader:
         settings: result.Settings = scalar_text.settle(imported_settings.settings, schema.ClusterSettings)
         return settings
 
-    def _settings_scope(self, shared_variables: Variables) -> Variables | None:
+    def _settings_scope(
+        self, shared_variables: ansible_variables.Variables
+    ) -> ansible_variables.Variables | None:
         """Return variables that have the `kubeforge` blocks. Any group may have one, but hosts must agree."""
         for location, owner in self._parsed_inventory.settings_outside(self.roles_by_machine):
             self.problems.append(
@@ -489,7 +483,9 @@ class Reader:
             self._variables_by_host[host] = self._parsed_inventory.variables(host)
         return self._variables_by_host[host]
 
-    def _reject_misspelled_variables(self, variables: Variables, keys: source_locations.Keys) -> None:
+    def _reject_misspelled_variables(
+        self, variables: ansible_variables.Variables, keys: source_locations.Keys
+    ) -> None:
         valid_names = ("kubeforge", *KUBEFORGE_VARIABLES)
         for name in variables:
             if name in valid_names or name in self._checked_variable_names:
@@ -510,7 +506,9 @@ class Reader:
                     (*keys, name), f"unknown variable; {decode.did_you_mean(name.lower(), valid_names)}"
                 )
 
-    def _machine_variables(self, variables: Variables, host_keys: source_locations.Keys) -> dict[str, Any]:
+    def _machine_variables(
+        self, variables: ansible_variables.Variables, host_keys: source_locations.Keys
+    ) -> dict[str, Any]:
         """Return a machine's connection and KubeForge variables, and all others unless from kubespray."""
         selected_variables: dict[str, Any] = {}
         for name in variables:

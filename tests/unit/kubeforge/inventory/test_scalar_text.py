@@ -9,7 +9,7 @@ import yaml
 from control_plane.api import yamltext
 from kubeforge import errors, resources
 from kubeforge.converge import variables
-from kubeforge.inventory import conversion, fast_reader, load, model
+from kubeforge.inventory import conversion, load, model
 from kubeforge.pki import kubeconfig
 
 LABELS = ["1.10", "1.1", "010", "true", "True", "no", "1e3", "1.0e-3", "0x1F", "1_000", "2027-01-09", "null"]
@@ -21,11 +21,6 @@ def in_scratch_directory(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
 
 
-@pytest.fixture(params=["plain", "read-by-ansible"])
-def either_reader(request, monkeypatch):
-    monkeypatch.setattr(fast_reader, "_configured", lambda: request.param != "plain")
-
-
 def read(content: str, name: str = "i.yml") -> model.Inventory:
     Path(name).write_text(content)
     return load.load(Path(name))
@@ -35,19 +30,19 @@ def with_variables(*lines: str) -> model.Inventory:
     return read(HOST + "all:\n  vars:\n" + "".join(f"    {line}\n" for line in lines))
 
 
-def test_labels_keep_their_text_as_keys_and_values(either_reader):
+def test_labels_keep_their_text_as_keys_and_values():
     entries = ", ".join(f"{text}: {text}" for text in LABELS)
     labels = with_variables(f"kubeforge_node_labels: {{{entries}, empty: , tilde: ~}}").machines[0].labels
     assert labels == {text: text for text in LABELS} | {"empty": "", "tilde": ""}
     assert yaml.safe_load(variables.dump_yaml(labels)) == labels
 
 
-def test_invalid_label_is_reported_as_typed(either_reader):
+def test_invalid_label_is_reported_as_typed():
     with pytest.raises(errors.ConfigError, match=r"i\.yml:7: .*12:30"):
         with_variables("kubeforge_node_labels: {a: 12:30}")
 
 
-def test_settings_and_credentials_keep_their_text(either_reader):
+def test_settings_and_credentials_keep_their_text():
     inventory = with_variables(
         "ansible_user: 007",
         "ansible_ssh_pass: 12:30",
@@ -81,7 +76,7 @@ def test_settings_and_credentials_keep_their_text(either_reader):
     assert settings.addons[0].chart.values == {"a": "12:30", "b": "2027-01-09", "c": False, "d": 2}
 
 
-def test_pool_labels_and_taints_keep_their_text(either_reader):
+def test_pool_labels_and_taints_keep_their_text():
     pool = "{name: w, labels: {1.10: null}, taints: [{key: 010, value: no, effect: NoSchedule}]}"
     local = f"{{network: 10.0.0.0/24, pools: [{pool}]}}"
     inventory = with_variables(f"kubeforge: {{provider: local, local: {local}}}")
