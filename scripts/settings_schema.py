@@ -17,7 +17,8 @@ from typing import Annotated, Any, Literal
 import msgspec
 
 from kubeforge.config import backups, families, kubelets, schema
-from kubeforge.inventory import load, validate, validate_provisioned
+from kubeforge.inventory import validate, validate_provisioned
+from kubeforge.inventory.reader import KUBEFORGE_VARIABLES
 from scripts import settings_descriptions, settings_page
 
 FILE = Path(__file__).parents[1] / "templates/inventory.schema.json"
@@ -202,7 +203,7 @@ def _variables_schema() -> Schema:
         "ansible_user": {"description": "The SSH user: root, or a user with sudo."},
         "ansible_ssh_private_key_file": {"description": "The private key for SSH."},
     }
-    unknown = f"^(?!({'|'.join(load.KUBEFORGE_VARIABLES)})$)kubeforge_"
+    unknown = f"^(?!({'|'.join(KUBEFORGE_VARIABLES)})$)kubeforge_"
     return {"type": ["object", "null"], "properties": properties, "patternProperties": {unknown: False}}
 
 

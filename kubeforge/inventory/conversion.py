@@ -7,7 +7,15 @@ from pathlib import Path
 from typing import Any
 
 from kubeforge import errors
-from kubeforge.inventory import connection, kubespray, load, model, text, yaml_reader
+from kubeforge.inventory import (
+    connection,
+    kubespray,
+    machine_reader,
+    model,
+    settings_reader,
+    text,
+    yaml_reader,
+)
 from kubeforge.inventory.importers import (
     corefile,
     k0sctl,
@@ -18,6 +26,7 @@ from kubeforge.inventory.importers import (
     tunnels,
 )
 from kubeforge.inventory.importers.result import NOT_COPIED, Imported, format_taint
+from kubeforge.inventory.reader import Reader, open_reader
 
 _DOCUMENTS = {"kubeadm": (kubeadm.convert, kubeadm.KINDS), "k0sctl": (k0sctl.convert, k0sctl.KINDS)}
 KINDS = ("kubespray", "k3s", "k3s-ansible", "rke2", "rke2-ansible", *_DOCUMENTS)
@@ -117,7 +126,7 @@ def _read_only_document(path: Path) -> Any:
 def _import_inventory(kind: str, sources: model.Sources) -> Imported:
     path = sources.paths[0]
     skipped_parts: list[str] = []
-    reader = load.open_reader(sources, skipped_parts)
+    reader = open_reader(sources, skipped_parts)
     unevaluable: dict[str, str] = {}
     reader.unevaluable_variables = unevaluable
     result = _import_kubespray(reader) if kind == "kubespray" else _import_k3s(reader, _product(kind))
@@ -147,14 +156,14 @@ def add_corefile(path: Path, result: Imported) -> None:
         corefile.add(content, result)
 
 
-def _import_kubespray(reader: load.Reader) -> Imported:
-    result = Imported(settings=reader.raw_settings())
+def _import_kubespray(reader: Reader) -> Imported:
+    result = Imported(settings=settings_reader.raw_settings(reader))
     result.unsupported = dict(reader.unread_variables)
     result.groups = {group: {} for group in model.GROUPS}
     for name, groups in reader.roles_by_machine.items():
-        variables = _machine_variables(reader.build_machine(name, lambda _: "")) | _without_none(
-            reader.evaluate_host_variables(name, ("kubelet",))
-        )
+        variables = _machine_variables(
+            machine_reader.build_machine(reader, name, lambda _: "")
+        ) | _without_none(reader.evaluate_host_variables(name, ("kubelet",)))
         sorted_groups = sorted(groups, key=lambda group: (group == "etcd", group))
         for group in sorted_groups:
             result.groups[group][name] = variables if group == sorted_groups[0] else {}
@@ -183,7 +192,7 @@ def _without_none(variables: Mapping[str, Any]) -> dict[str, Any]:
     return {name: value for name, value in variables.items() if value is not None}
 
 
-def _import_k3s(reader: load.Reader, product: k3s_roles.Product = "k3s") -> Imported:
+def _import_k3s(reader: Reader, product: k3s_roles.Product = "k3s") -> Imported:
     reader.problems.clear()  # So far it has only the groups that look like misspellings of ours.
     candidates, roles = {}, {}
     for name, groups in reader.hosts.items():

@@ -19,6 +19,7 @@ import yaml
 from kubeforge import errors
 from kubeforge.dev.check import run
 from kubeforge.inventory import load
+from kubeforge.inventory.reader import KUBEFORGE_VARIABLES
 from kubeforge.objects.gateway_api import crds
 
 ROOT = Path(__file__).parents[3]
@@ -53,7 +54,7 @@ class Example(NamedTuple):
     def kind(self) -> str:
         if self.first_key == "apiVersion":
             return "manifest"
-        if self.first_key in ("all", "kubeforge", *load.KUBEFORGE_VARIABLES):
+        if self.first_key in ("all", "kubeforge", *KUBEFORGE_VARIABLES):
             return "inventory"
         return "other" if (self.page, self.first_key) in _OTHER_YAML else "unknown"
 

@@ -7,7 +7,7 @@ import threading
 import pytest
 
 from kubeforge import errors
-from kubeforge.inventory import connection, load, members, ssh_config
+from kubeforge.inventory import ansible_config, connection, load, members, ssh_config
 
 
 @pytest.fixture
@@ -92,7 +92,7 @@ def test_ansible_cfg_supplies_defaults_and_warns_about_the_rest(read, tmp_path, 
 def test_ansible_cfg_in_a_world_writable_directory_is_not_read(read, tmp_path):
     tmp_path.chmod(0o777)
     (tmp_path / "ansible.cfg").write_text(ANSIBLE)
-    assert load.ansible_config.read().variables == {}
+    assert ansible_config.read().variables == {}
 
 
 def test_machines_that_kubeforge_creates_ignore_the_users_login_settings(read):
