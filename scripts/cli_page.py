@@ -1,8 +1,7 @@
-"""Writes docs/cli.md and the outline for shell completion. Run ``make docs`` after changing a command."""
+"""Writes docs/cli.md. Run ``make docs`` after changing a command."""
 
 import collections
 import inspect
-import json
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
@@ -10,7 +9,7 @@ from typing import Any
 import typer
 
 from kubeforge.cli import help as summaries
-from kubeforge.cli import main, outline
+from kubeforge.cli import main
 
 PAGE = Path(__file__).parents[1] / "docs/cli.md"
 #: Options that every command with an inventory has.
@@ -51,18 +50,6 @@ def render() -> str:
     return "\n".join(lines)
 
 
-def render_outline() -> str:
-    commands = outline.describe(typer.main.get_command(main.build_app()))["commands"]
-    # With a line for each command and option, changes are easy to review and merge.
-    return (
-        json.dumps(commands)
-        .replace('{"names"', '\n{"names"')
-        .replace('{"summary"', '\n{"summary"')
-        .replace(" \n", "\n")
-        + "\n"
-    )
-
-
 def _walk(title: str, command: Any) -> Iterator[tuple[str, Any]]:
     yield title, command
     for name, subcommand in getattr(command, "commands", {}).items():
@@ -93,4 +80,3 @@ def _render_list(records: list[Record]) -> list[str]:
 
 if __name__ == "__main__":
     PAGE.write_text(render())
-    outline.PATH.write_text(render_outline())

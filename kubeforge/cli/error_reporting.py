@@ -7,14 +7,14 @@ import shlex
 import sys
 import time
 import traceback
-from collections.abc import Callable
 from pathlib import Path
 
 import typer
 
 from kubeforge import errors, vault_values
-from kubeforge.cli import output
-from kubeforge.software.bundle import cache
+lazy from kubeforge.cli.output import console as console
+lazy from kubeforge.cli.output import stderr as stderr
+lazy from kubeforge.software.bundle import cache
 
 try:
     from typer import TyperException as Refusal
@@ -30,20 +30,10 @@ class Answer(enum.IntEnum):
     DECLINED = INTERRUPTED
 
 
-# Tables are not truncated in a pipe or file.
-console = output.Console(width=None if sys.stdout.isatty() else 240)
-stderr = output.Console(stderr=True)
-
-
 def run(app: typer.Typer, arguments: list[str]) -> int:
     """Run the application and return its exit code. No exception escapes."""
-    return report_outcome(lambda: app(args=arguments, prog_name="kubeforge", standalone_mode=False))
-
-
-def report_outcome(call: Callable[[], object]) -> int:
-    """Call an application, report its error if it has one, and return the exit code."""
     try:
-        code = call()
+        code = app(args=arguments, prog_name="kubeforge", standalone_mode=False)
         if code == INTERRUPTED and code is not Answer.DECLINED:  # Typer turns Ctrl-C into this code
             return _report_interrupt()
         return int(code) if isinstance(code, int) else 0

@@ -8,11 +8,11 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Annotated, Any
 
-import msgspec
 import typer
+lazy import msgspec
 
 from kubeforge import errors
-from kubeforge.inventory import model
+lazy from kubeforge.inventory import model
 
 DEFAULTS = ("inventory.yml", "inventory.yaml", "inventories/local.yml")
 VaultPasswordFileOption = Annotated[

@@ -1,18 +1,18 @@
 """Assembles the commands into the `kubeforge` application.
 
 Each command is a function in a module of the same name. Only the requested one is imported, because importing
-all of them takes longer than most take to run. Even Rich is slow to import, so this module imports whatever
-prints only when it is needed. `error_reporting` handles errors.
+all of them takes longer than most take to run. `error_reporting` handles errors.
 """
 
 import importlib
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterator, Mapping
 from typing import Annotated, Any
 
 import typer
 
-from kubeforge.cli import help, outline
+from kubeforge.cli import error_reporting, help
+lazy from kubeforge.cli import inventories, version
 
 COMMANDS = (
     "up",
@@ -51,54 +51,39 @@ GROUPS = ("state", "images", "air-gap", "volumes")
 """Modules whose `app` has subcommands."""
 
 
-class _LazyCommands(help.Commands):
-    """Has stand-ins for the commands, and replaces the one that the command line names."""
+class _CommandsByName(Mapping[str, Any]):
+    """Imports a command's module when the command is first looked up."""
 
-    def __init__(self, **settings: Any) -> None:
-        settings["commands"] = outline.summaries()
-        super().__init__(**settings)
-        self._is_completing_value = False
+    def __init__(self) -> None:
+        self._loaded: dict[str, Any] = {}
 
-    def main(self, *args: Any, **kwargs: Any) -> Any:
-        try:
-            return super().main(*args, **kwargs)
-        except outline.ValueCompletionError:
-            self._is_completing_value = True
-            return super().main(*args, **kwargs)
+    def __iter__(self) -> Iterator[str]:
+        return iter((*COMMANDS, *GROUPS))
 
-    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
-        if self._is_completing_name(ctx):
-            outline.skip_conversion(self, ctx)
-        return super().parse_args(ctx, args)
+    def __len__(self) -> int:
+        return len(COMMANDS) + len(GROUPS)
 
-    def resolve_command(self, ctx: Any, args: list[str]) -> Any:
-        name = args[0]
-        if name in self.commands:
+    def __getitem__(self, name: str) -> Any:
+        if name not in (*COMMANDS, *GROUPS):
+            raise KeyError(name)
+        if name not in self._loaded:
             application = _empty_app(help.Commands)
-            if self._is_completing_name(ctx):
-                outline.add_stand_in(application, name, outline.read()[name])
-            else:
-                _add_command(application, name)
-            self.commands[name] = typer.main.get_group(application).commands[name]
-            if self._is_completing_name(ctx):
-                outline.skip_conversion(self.commands[name], ctx)
-        return super().resolve_command(ctx, args)
-
-    def _is_completing_name(self, ctx: Any) -> bool:
-        return ctx.resilient_parsing and not self._is_completing_value
+            _add_command(application, name)
+            self._loaded[name] = typer.main.get_group(application).commands[name]
+        return self._loaded[name]
 
 
-def build_app(arguments: Sequence[str] = ()) -> typer.Typer:
-    """Build the application with the command that `arguments` names, or with all commands."""
-    application = _empty_app(help.Commands)
-    for name in [name for name in (*COMMANDS, *GROUPS) if name in arguments[:1]] or (*COMMANDS, *GROUPS):
-        _add_command(application, name)
-    return application
+class _Program(help.Commands):
+    def __init__(self, **settings: Any) -> None:
+        super().__init__(**settings | {"commands": _CommandsByName()})
+
+    def list_commands(self, ctx: Any) -> list[str]:
+        return list(self.commands)
 
 
-def build_lazy_app() -> typer.Typer:
-    """Build the application so that it imports a command only if it needs it."""
-    return _empty_app(_LazyCommands)
+def build_app() -> typer.Typer:
+    """Build the application. It imports only the commands that it runs or describes."""
+    return _empty_app(_Program)
 
 
 def _empty_app(group_class: type[help.Commands]) -> typer.Typer:
@@ -117,8 +102,6 @@ def _empty_app(group_class: type[help.Commands]) -> typer.Typer:
 
 
 def _add_command(application: typer.Typer, name: str) -> None:
-    from kubeforge.cli import inventories
-
     identifier = name.replace("-", "_")
     module = importlib.import_module(f"kubeforge.cli.{identifier}")
     if name in GROUPS:
@@ -130,8 +113,6 @@ def _add_command(application: typer.Typer, name: str) -> None:
 
 def _show_version(value: bool) -> None:
     if value:
-        from kubeforge.cli import version
-
         version.version()
         raise typer.Exit
 
@@ -151,9 +132,7 @@ def main() -> None:
 
 def run(arguments: list[str]) -> int:
     """Run the command line and return its exit code; nothing is raised."""
-    from kubeforge.cli import error_reporting
-
-    return error_reporting.run(build_app(arguments), arguments)
+    return error_reporting.run(build_app(), arguments)
 
 
 if __name__ == "__main__":

@@ -36,6 +36,11 @@ class Console(consoles.Console):
             yield Segment(text, segment.style, segment.control)
 
 
+# Tables are not truncated in a pipe or file.
+console = Console(width=None if sys.stdout.isatty() else 240)
+stderr = Console(stderr=True)
+
+
 def echo(message: object, *, nl: bool = True, err: bool = False) -> None:
     """Print without wrapping or styles, and flush."""
     typer.echo(terminal.escape(str(message)), nl=nl, err=err)

@@ -14,6 +14,7 @@ from typing import Any
 
 import msgspec
 import pytest
+import typer
 
 from control_plane.api import errors as api_errors
 from control_plane.client import config, rest
@@ -36,7 +37,8 @@ _GENERATED_NAME = re.compile(
 )
 _STORES_NOTHING = re.compile(r"^/apis/auth\w+\.k8s\.io/|/token$")
 _TEMPORARY_FILE = re.compile(r"/logs/|/\.(?!kubeforge/)|/restore\.")
-main.build_app()  # Imports all commands once, instead of in each process.
+# Import all commands once, instead of in each process.
+list(typer.main.get_group(main.build_app()).commands.values())
 
 
 def run(
@@ -66,7 +68,7 @@ def run(
     _intercept_api(patch, api, stand_ins["cp1"], writes)
     _intercept_state(patch, writes)
     patch.setattr(error_reporting, "_write_traceback", _crash)
-    return error_reporting.run(main.build_app(arguments), list(arguments))
+    return error_reporting.run(main.build_app(), list(arguments))
 
 
 def without_generated_names(text: str) -> str:
