@@ -3,13 +3,12 @@
 import json
 import os
 import shutil
-import subprocess
 from base64 import b64encode
 from pathlib import Path
 from typing import Any
 
 import pytest
-from ansible_collections.kubeforge.machine.plugins.remote import datastore
+from ansible_collections.kubeforge.machine.plugins.remote import datastore, etcdctl
 
 from control_plane.lib.datastore_files import entries
 
@@ -36,12 +35,10 @@ def test_restored_etcd_accepts_binary_value_writes_and_deletes(
     change({**values, **large})
     change(dict.fromkeys(large))
     snapshot = tmp_path / "snapshot"
-    access = (f"--cacert={tmp_path}/ca.crt", f"--cert={etcd.pki.certfile}", f"--key={etcd.pki.keyfile}")
-    subprocess.run(
-        ["etcdctl", f"--endpoints={etcd.endpoints[0]}", *access, "snapshot", "save", str(snapshot)],
-        check=True,
-        capture_output=True,
-        env={**os.environ, "ETCDCTL_API": "3"},
-    )
+    monkeypatch.setattr(datastore, "PKI", str(tmp_path))
+    saved = datastore.run({"operation": "save", "store": "etcd", "file": str(snapshot)}, False)
+    assert saved["size"] == snapshot.stat().st_size and saved["revision"] > 1
+    # etcd's own tool checks the checksum at the end of the file.
+    etcdctl.run_etcdutl("snapshot", "restore", str(snapshot), f"--data-dir={tmp_path}/restored")
     with entries.open_datastore(snapshot) as stored_entries:
         assert dict(stored_entries) == values
