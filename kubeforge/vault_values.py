@@ -156,7 +156,8 @@ def diff(old: str, new: str) -> list[str]:
                 shown_old[number] = f"{line[: len(line) - len(line.lstrip())]}(hidden, old)"
     lines = []
     for hunk in hunks:
-        lines.append(f"@@ -{_range(hunk[0][1], hunk[-1][2])} +{_range(hunk[0][3], hunk[-1][4])} @@")
+        (_, old_start, _, start, _), (_, _, old_end, _, end) = hunk[0], hunk[-1]
+        lines.append(f"@@ -{_range(old_start, old_end)} +{_range(start, end)} @@")
         for tag, old_start, old_end, start, end in hunk:
             lines += [f"-{line}" for line in shown_old[old_start:old_end] if tag != "equal"]
             lines += [f"{' ' if tag == 'equal' else '+'}{line}" for line in shown_new[start:end]]

@@ -5,8 +5,7 @@ from collections.abc import Collection, Sequence
 import msgspec
 
 from control_plane.api import errors as api_errors
-from control_plane.api.meta import Object
-from control_plane.api.resources import NAMESPACES, GroupVersionResource
+from control_plane.api.resources import NAMESPACES
 from control_plane.client import rest
 from kubeforge.addons import (
     applied_records,
@@ -33,9 +32,7 @@ async def objects_to_await(
 ) -> list[waiting.WatchedObject]:
     """Return the release's objects that have a readiness check."""
     manifests = filter(health.has_readiness_check, release.manifests)
-    return [
-        (resource, key) for resource, key, _ in await release_guard.locate(discovery, manifests, namespace)
-    ]
+    return [(item.resource, item.key) for item in await release_guard.locate(discovery, manifests, namespace)]
 
 
 async def check_upgrade(
@@ -59,7 +56,7 @@ async def check_upgrade(
             manifests = await helm.render_chart(addon, namespace, new=True)
         except helm_commands.HelmError:
             raise untrusted from None
-        rendered = {key for _, key, _ in await release_guard.locate(discovery, manifests, namespace)}
+        rendered = {item.key for item in await release_guard.locate(discovery, manifests, namespace)}
         return await release_guard.check(api, discovery, record, rendered=rendered)
 
 
@@ -177,10 +174,10 @@ async def _plan_chart(
         return [server_side_apply.Change(action=action, key=release, diff=f"! {error}")]
     object_changes = await preview_changes(api, discovery, rendered_chart, namespace)
     if history:
-        rendered = {key for _, key, _ in await release_guard.locate(discovery, rendered_chart, namespace)}
+        rendered = {item.key for item in await release_guard.locate(discovery, rendered_chart, namespace)}
         old_objects = await release_guard.locate(discovery, history[-1].manifests, namespace)
         object_changes += await _plan_deletions(
-            api, discovery, [item for item in old_objects if item[1] not in rendered]
+            api, discovery, [item for item in old_objects if item.key not in rendered]
         )
     return [server_side_apply.Change(action=action, key=release, diff=f"@ {reason}"), *object_changes]
 
@@ -192,10 +189,10 @@ def _skipped(release: objects.Key, error: release_guard.UntrustedRelease) -> ser
 async def _plan_deletions(
     api: rest.Client,
     discovery: kinds.DiscoveryCache,
-    located: Sequence[tuple[GroupVersionResource, objects.Key, Object]],
+    located: Sequence[release_guard.Located],
 ) -> list[server_side_apply.Change]:
     """Return what happens to those of a release's objects that exist and do not ask to be kept."""
-    kept = await release_data.find_kept(api, discovery, {key for _, key, _ in located})
+    kept = await release_data.find_kept(api, discovery, {item.key for item in located})
     exceptions = {removal.key: _removal_to_change(removal) for removal in kept}
     return [
         exceptions.get(key) or server_side_apply.Change(action="delete", key=key)

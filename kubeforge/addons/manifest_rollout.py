@@ -76,7 +76,7 @@ class AddonDeployer:
         crds = [
             resolved_manifest
             for resolved_manifest in parts
-            if resolved_manifest.object["kind"] == objects.CRD[1]
+            if resolved_manifest.object["kind"] == objects.CRD_KIND
         ]
         await self._wait_until_ready(crds)
         if crds:

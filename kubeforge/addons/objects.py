@@ -16,7 +16,7 @@ from kubeforge import vault_values
 from kubeforge.objects import manifests
 
 LABEL = manifests.ADDON_LABEL
-CRD = ("apiextensions.k8s.io", "CustomResourceDefinition")
+CRD = CRD_GROUP, CRD_KIND = "apiextensions.k8s.io", "CustomResourceDefinition"
 NAMESPACE = ("", "Namespace")
 _SERVER_SET_METADATA = (
     "managedFields",

@@ -15,7 +15,7 @@ async def object_keys(
 ) -> set[objects.Key]:
     """Return the objects that the revisions list."""
     manifests = [obj for release in revisions for obj in release.manifests]
-    return {key for _, key, _ in await release_guard.locate(discovery, manifests, namespace)}
+    return {item.key for item in await release_guard.locate(discovery, manifests, namespace)}
 
 
 async def find_kept(

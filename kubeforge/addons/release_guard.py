@@ -6,6 +6,7 @@ cannot forge: Helm's annotations on the live object, and the checksums of hooks 
 """
 
 from collections.abc import Collection, Iterable
+from typing import NamedTuple
 
 from control_plane.api import meta
 from control_plane.api.meta import Object
@@ -23,6 +24,14 @@ class UntrustedRelease(errors.VerifyError):
     """Helm must not run for this release. Other add-ons are not affected."""
 
 
+class Located(NamedTuple):
+    """One of a release's manifests, and where the API serves its object."""
+
+    resource: GroupVersionResource
+    key: objects.Key
+    manifest: Object
+
+
 def is_kept(obj: Object) -> bool:
     """Return whether an object asks Helm never to delete it."""
     return meta.annotations_of(obj).get("helm.sh/resource-policy") == "keep"
@@ -35,12 +44,12 @@ def uninstall_hooks(record: helm_records.Record) -> dict[str, helm_records.Hook]
 
 async def locate(
     discovery: kinds.DiscoveryCache, manifests: Iterable[Object], namespace: str
-) -> list[tuple[GroupVersionResource, objects.Key, Object]]:
+) -> list[Located]:
     """Return the resource and key of each object whose kind is served."""
     located = []
     for obj in manifests:
         if resource := await discovery.resource_ignoring_case(obj):
-            located.append((resource, _key(resource, obj, namespace), obj))
+            located.append(Located(resource, _key(resource, obj, namespace), obj))
     return located
 
 

@@ -70,7 +70,7 @@ async def wait_until_ready(
             await wait.sleep(f"waiting for the API: {server_side_apply.error_message(error)}", error=error)
             continue
         unready_keys = {item.key for item in not_ready}
-        remaining_objects = [item for item in remaining_objects if item[1] in unready_keys]
+        remaining_objects = [(resource, key) for resource, key in remaining_objects if key in unready_keys]
         if failed_object := next((item for item in not_ready if item.failed), None):
             raise unready_error(addon, [failed_object], "has failed")
         if not_ready:

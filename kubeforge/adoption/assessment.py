@@ -1,7 +1,7 @@
 """Decides whether a cluster can be adopted, and derives its inventory and keys. No I/O."""
 
-import functools
 import json
+import operator
 import re
 import urllib.parse
 from collections.abc import Iterator, Sequence
@@ -346,14 +346,11 @@ def unsafe_inventory_differences(
 ) -> Iterator[str]:
     """Yield where the user's inventory departs from the running cluster in a way that is unsafe."""
     for setting in _IMMUTABLE_SETTINGS:
-        values: list[object] = [
-            functools.reduce(getattr, setting.split("."), candidate.settings)
-            for candidate in (user_inventory, derived)
-        ]
+        wanted, actual = (operator.attrgetter(setting)(item.settings) for item in (user_inventory, derived))
         if setting in _OFF_UNTIL_FINISH:
-            values = [value or "none" for value in values]
-        if values[0] != values[1]:
-            value = json.dumps(values[1], default=str)
+            wanted, actual = wanted or "none", actual or "none"
+        if wanted != actual:
+            value = json.dumps(actual, default=str)
             yield f"the setting {setting} must stay as it was read until --finish; set it to {value}"
     yield from _upstream_differences(user_inventory.settings.upstream, derived.settings.upstream)
     for component, flag in (

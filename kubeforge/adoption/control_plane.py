@@ -192,10 +192,8 @@ def _api_server_settings(
         )
     if content := flag_files.get(flags.get("encryption-provider-config", "")):
         if converted_keys := keys.encryption_keys(content):
-            settings["encryption_at_rest"], files["encryption.key"] = (
-                converted_keys[0],
-                converted_keys[1].encode(),
-            )
+            settings["encryption_at_rest"], key_file = converted_keys
+            files["encryption.key"] = key_file.encode()
             del flags["encryption-provider-config"]
         else:
             settings["encryption_at_rest"] = "none"

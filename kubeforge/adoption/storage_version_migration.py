@@ -34,21 +34,17 @@ def find_outdated_objects(entries: Iterable[tuple[str, bytes]], prefix: str) -> 
     """Yield the built-in objects that may be in an old version. The core group has only ever had v1."""
     for key, value in entries:
         parts = key.removeprefix(f"/{prefix.strip('/')}/").split("/")
-        stored_resource = _RESOURCES_BY_PREFIX.get("/".join(parts[:2])) or _RESOURCES_BY_PREFIX.get(parts[0])
+        stored = _RESOURCES_BY_PREFIX.get("/".join(parts[:2])) or _RESOURCES_BY_PREFIX.get(parts[0])
         if (
-            stored_resource
-            and stored_resource.group
+            stored
+            and stored.group
             and _stored_api_version(value)
-            not in (stored_resource.storage_version, *stored_versions.CONVERTED_VERSIONS)
+            not in (stored.storage_version, *stored_versions.CONVERTED_VERSIONS)
         ):
             resource = GroupVersionResource(
-                stored_resource.group,
-                stored_resource.version,
-                stored_resource.resource,
-                stored_resource.kind,
-                stored_resource.namespaced,
+                stored.group, stored.version, stored.resource, stored.kind, stored.namespaced
             )
-            yield resource, parts[-2] if stored_resource.namespaced else "", parts[-1]
+            yield resource, parts[-2] if stored.namespaced else "", parts[-1]
 
 
 async def rewrite_objects(api: rest.Client, objects: Iterable[OutdatedObject]) -> None:

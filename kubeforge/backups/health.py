@@ -105,7 +105,8 @@ def judge(settings: backups.BackupSettings, views: Sequence[scheduled.View], kno
     last, notes = record.Record(), ["Last backup: none found"] if views else []
     if usable:
         file = max(usable, key=lambda name: usable[name][0])
-        last = record.Record(time=record.format_time(usable[file][0]), operator=usable[file][1], file=file)
+        taken_at, taken_by = usable[file]
+        last = record.Record(time=record.format_time(taken_at), operator=taken_by, file=file)
         notes = [f"Last backup: {last.time} by {last.operator}, {last.file}"]
     failures = [(view.found.failure, view.machine) for view in views if view.found and view.found.failure]
     for failure, machine in sorted(failures, key=lambda pair: pair[0].time):

@@ -98,15 +98,15 @@ def split_certificates(text: str) -> tuple[str, ...]:
     return tuple(_CERTIFICATE.findall(text))
 
 
-def _decrypt_entry(entry: Entry, candidates: Sequence[keys.Keys]) -> bytes | None:
-    if not entry[1].startswith(encryption_at_rest.ENCRYPTED_PREFIX):
-        return entry[1]
-    return next((plaintext for candidate in candidates if (plaintext := candidate.decrypt(*entry))), None)
+def _decrypt(key: str, value: bytes, candidates: Sequence[keys.Keys]) -> bytes | None:
+    if not value.startswith(encryption_at_rest.ENCRYPTED_PREFIX):
+        return value
+    return next((plaintext for candidate in candidates if (plaintext := candidate.decrypt(key, value))), None)
 
 
-def _read_object(stored_entries: entries.Entries, key: str, candidates: Sequence[keys.Keys]) -> Object | None:
+def _read_object(stored: entries.Entries, key: str, candidates: Sequence[keys.Keys]) -> Object | None:
     """Return the object at `key`, or None if it is missing or cannot be decrypted."""
-    plaintext = next((_decrypt_entry(entry, candidates) for entry in stored_entries if entry[0] == key), None)
+    plaintext = next((_decrypt(key, value, candidates) for name, value in stored if name == key), None)
     return entries.decode(plaintext) if plaintext else None
 
 

@@ -89,7 +89,7 @@ class Cluster:
         self._volume_backups: rows.Row = {}
         self._scheduled_backups: backup_health.Report | None = None
         self._pending_pod_reasons = messages.Reasons()
-        self._cached_snapshot: tuple[int, int, bytes] = (0, 0, b"")
+        self._cached_key, self._cached_snapshot = (0, 0), b""
         self._tasks: set[asyncio.Task[None]] = set()
 
     async def run(self) -> None:
@@ -289,11 +289,11 @@ class Cluster:
         It is cached for each revision, but for at most 30 seconds, because some values depend on age.
         """
         key = (self.revision, int(time.time() // 30))
-        if self._cached_snapshot[:2] != key:
+        if self._cached_key != key:
             snapshot = vault_values.hide_in_data(msgspec.to_builtins(self._build_snapshot(time.time())))
             document = msgspec.json.encode(snapshot).decode()
-            self._cached_snapshot = (*key, terminal.escape_json_values(document).encode())
-        return self._cached_snapshot[2]
+            self._cached_key, self._cached_snapshot = key, terminal.escape_json_values(document).encode()
+        return self._cached_snapshot
 
     def _build_snapshot(self, now: float) -> dict[str, Any]:
         pods = [

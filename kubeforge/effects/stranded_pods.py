@@ -40,7 +40,8 @@ async def find(api: rest.Client) -> StrandedPods:
         except model.MALFORMED:
             found = False, "it is malformed, and was skipped"
         if found:
-            lines[found[0]].append(terminal.escape_line(f"Pod {meta.key_of(pod)} is Pending: {found[1]}"))
+            is_ours, reason = found
+            lines[is_ours].append(terminal.escape_line(f"Pod {meta.key_of(pod)} is Pending: {reason}"))
     return StrandedPods(tuple(report.bounded(lines[True])), tuple(report.bounded(lines[False])))
 
 

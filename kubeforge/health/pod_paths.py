@@ -58,16 +58,17 @@ def find_problems(
     }
     machines = {machine.name: machine for machine in inventory.cluster}
     targets = {name: report for name, report in working.items() if _has_pod_address(report, pod_cidrs[name])}
+    destinations = paths(list(working))
 
-    def probe(path: tuple[str, Sequence[str]]) -> dict[tuple[str, str], str]:
-        source, own = path[0], targets.get(path[0])
+    def probe(source: str) -> dict[tuple[str, str], str]:
+        own = targets.get(source)
         peers = {
             name: {
                 "address": machines[name].address,
                 "pod_address": report.pod_address,
                 "mtu": min(report.pod_mtu, (own or report).pod_mtu),
             }
-            for name in path[1]
+            for name in destinations[source]
             if (report := targets.get(name))
         }
         if not peers:
@@ -84,15 +85,13 @@ def find_problems(
         return {(source, name): failure for name, failure in reply["failures"].items() if name in peers}
 
     problems, pairs = [], dict[str, list[tuple[str, str]]]()
-    for outcome in fan_out.outcomes(
-        probe, paths(list(working)).items(), expected=ssh.Unreachable, read_only=True
-    ):
+    for outcome in fan_out.outcomes(probe, destinations, expected=ssh.Unreachable, read_only=True):
         try:
             for pair, failure in outcome.result().items():
                 if pair[::-1] not in pairs.setdefault(failure, []):
                     pairs[failure].append(pair)
         except ssh.Unreachable as error:
-            problems.append(f"Pod traffic could not be tested from {outcome.item[0]}: {error.cause}")
+            problems.append(f"Pod traffic could not be tested from {outcome.item}: {error.cause}")
     for failure, failed in pairs.items():
         places = ", ".join(f"{first} and {second}" for first, second in failed[:_MAX_SHOWN])
         places += f", and {len(failed) - _MAX_SHOWN} more pairs of nodes" if failed[_MAX_SHOWN:] else ""
@@ -110,8 +109,9 @@ def _describe_cause(
     if closure := next(_tunnel_closures(inventory, state, pair), ""):
         return closure
     if failure == "node":
+        source, target = pair
         return (
-            f"{pair[0].name} does not reach {pair[1].address} either. Check the routes and firewalls between "
+            f"{source.name} does not reach {target.address} either. Check the routes and firewalls between "
             "them. A VPN must connect each node to every other one."
         )
     if network.encryption == "ipsec":

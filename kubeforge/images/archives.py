@@ -145,11 +145,11 @@ class Archive:
         config = self._add_generated_blob(data, _CONFIG)
         layers = []
         for name, digest in zip(image["Layers"], json.loads(data)["rootfs"]["diff_ids"], strict=True):
-            location, media_type = files[name], _LAYER
-            if compression := _detect_compression(os.pread(self._file_descriptor, 8, location[0])):
-                digest, media_type = self._compute_digest(location), f"{_LAYER}+{compression}"
-            self._blob_locations[digest] = location
-            layers.append({"mediaType": media_type, "digest": digest, "size": location[1]})
+            (offset, size), media_type = files[name], _LAYER
+            if compression := _detect_compression(os.pread(self._file_descriptor, 8, offset)):
+                digest, media_type = self._compute_digest(offset, size), f"{_LAYER}+{compression}"
+            self._blob_locations[digest] = files[name]
+            layers.append({"mediaType": media_type, "digest": digest, "size": size})
         manifest = {"schemaVersion": 2, "mediaType": layout.MANIFEST_TYPE, "config": config, "layers": layers}
         descriptor = self._add_generated_blob(
             json.dumps(manifest, separators=(",", ":")).encode(), layout.MANIFEST_TYPE
@@ -162,8 +162,8 @@ class Archive:
         self._generated_blobs[digest] = data
         return {"mediaType": media_type, "digest": digest, "size": len(data)}
 
-    def _compute_digest(self, location: tuple[int, int]) -> str:
-        checksum, (offset, remaining_bytes) = hashlib.sha256(), location
+    def _compute_digest(self, offset: int, remaining_bytes: int) -> str:
+        checksum = hashlib.sha256()
         while remaining_bytes and (
             data := os.pread(self._file_descriptor, min(CHUNK, remaining_bytes), offset)
         ):

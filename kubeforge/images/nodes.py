@@ -64,15 +64,15 @@ def parse(text: str) -> Contents:
     header, images, blobs, containers = text.split(f"{_SECTION_SEPARATOR}\n")
     architecture, pin_support = header.splitlines()
     rows = [row for line in images.splitlines()[1:] if len(row := line.split()) > 4]
-    configs = {row[2]: row[0] for row in rows if row[0].startswith("sha256:")}
+    configs = {digest: name for name, _, digest, *_ in rows if name.startswith("sha256:")}
     by_name = {
-        row[0]: NodeImage(
-            digest=row[2],
-            size=_parse_size(row[3], row[4]),
-            config=configs.get(row[2], ""),
-            pinned=PINNED_LABEL in row[-1],
+        name: NodeImage(
+            digest=digest,
+            size=_parse_size(size, unit),
+            config=configs.get(digest, ""),
+            pinned=any(PINNED_LABEL in column for column in others),
         )
-        for row in rows
+        for name, _, digest, size, unit, *others in rows
     }
     container_images = [row[1] for line in containers.splitlines()[1:] if len(row := line.split()) > 2]
     return Contents(

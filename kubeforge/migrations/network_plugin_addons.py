@@ -25,7 +25,7 @@ from kubeforge.migrations import interface, node_by_node
 from kubeforge.workloads import drain
 
 LABEL = network_plugins.NODE_LABEL
-CRDS = GroupVersionResource(objects.CRD[0], "v1", "customresourcedefinitions", objects.CRD[1], False)
+CRDS = GroupVersionResource(objects.CRD_GROUP, "v1", "customresourcedefinitions", objects.CRD_KIND, False)
 AGENT_SECONDS = 300.0
 _DELETION_SECONDS = 300.0
 _SAVED_STRATEGY = "kubeforge.io/update-strategy"

@@ -101,7 +101,7 @@ def _recreation_problems(due: Sequence[Object], api_services: Sequence[Object]) 
 async def risks(api: rest.Client, change: interface.Change, inventory: model.Inventory) -> list[str]:
     settings = inventory.settings
     old, new = ranges.Target.of(change.old, settings), ranges.Target.of(change.new, settings)
-    pairs = [pair for pair in zip(old.cidrs, new.cidrs, strict=True) if pair[0] != pair[1]]
+    pairs = [(before, after) for before, after in zip(old.cidrs, new.cidrs, strict=True) if before != after]
     found = []
     policies = (await api.list(NETWORK_POLICIES)).items
     if names := [meta.key_of(policy) for policy in policies if _tell_apart(_ip_blocks(policy), pairs)]:

@@ -6,7 +6,7 @@ alone proves nothing, because controllers and users copy labels.
 
 from control_plane.api.meta import Object, labels_of
 
-MANAGED_BY_LABEL = ("app.kubernetes.io/managed-by", "kubeforge")
+MANAGED_BY_LABEL = _LABEL_KEY, _LABEL_VALUE = "app.kubernetes.io/managed-by", "kubeforge"
 BUILTIN_MANAGER = "kubeforge-builtin"
 """The field manager of all built-in objects. Add-ons have another, so neither removes the other's fields."""
 _OTHER_MANAGER = "kubeforge"
@@ -15,7 +15,7 @@ _OTHER_MANAGER = "kubeforge"
 def is_ours(obj: Object) -> bool:
     """Return whether any release created the object. If no manager has the label, the label has to do."""
     managers = _label_managers(obj)
-    has_label = labels_of(obj).get(MANAGED_BY_LABEL[0]) == MANAGED_BY_LABEL[1]
+    has_label = labels_of(obj).get(_LABEL_KEY) == _LABEL_VALUE
     return has_label and (not managers or not managers.isdisjoint((BUILTIN_MANAGER, _OTHER_MANAGER)))
 
 
@@ -28,6 +28,5 @@ def _label_managers(obj: Object) -> set[str]:
     return {
         entry.get("manager", "")
         for entry in obj["metadata"].get("managedFields") or ()
-        if f"f:{MANAGED_BY_LABEL[0]}"
-        in (entry.get("fieldsV1") or {}).get("f:metadata", {}).get("f:labels", {})
+        if f"f:{_LABEL_KEY}" in (entry.get("fieldsV1") or {}).get("f:metadata", {}).get("f:labels", {})
     } - {"before-first-apply"}

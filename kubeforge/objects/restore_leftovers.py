@@ -60,14 +60,15 @@ async def remove(api: rest.Client, report: Callable[[str], None]) -> list[str]:
         for pod in sorted(
             pods, key=lambda pod: (meta.is_deleting(pod), len(meta.name_of(pod)), meta.name_of(pod))
         ):
-            workload = meta.namespace_of(pod), workload_of(pod)
+            title = workload_of(pod)
+            workload = meta.namespace_of(pod), title
             if meta.uid_of(pod) in handled_uids or workload in blocked:
                 continue
-            if workload[1] and controllers.is_running(pod) and pod["spec"]["nodeName"] in ready_nodes:
+            if title and controllers.is_running(pod) and pod["spec"]["nodeName"] in ready_nodes:
                 next_pods[workload] = pod
                 continue
             handled_uids.add(meta.uid_of(pod))
-            if not workload[1]:
+            if not title:
                 await _unmark(api, pod)
             elif refusal := await eviction.request_eviction(api, pod):
                 problems.append(f"{meta.key_of(pod)}: {refusal}")

@@ -81,11 +81,12 @@ def audited_clients(audit_log: str, apis: Collection[str]) -> list[tuple[str, st
         try:
             event = json.loads(line)
             api = "{apiGroup}/{apiVersion}/{resource}".format(**event["objectRef"])
-            key = (api, event["user"].get("username", ""), event.get("userAgent", "").partition(" ")[0])
+            program = event.get("userAgent", "").partition(" ")[0]
+            key = (api, event["user"].get("username", ""), program)
             received_at = event["requestReceivedTimestamp"][:16]
         except (ValueError, KeyError):
             continue  # It is a discovery request, or a line that is still being written.
-        is_relevant = api in apis and received_at >= oldest and key[2] != _OWN_USER_AGENT
+        is_relevant = api in apis and received_at >= oldest and program != _OWN_USER_AGENT
         if is_relevant and (key in last_requests or len(last_requests) < MAX_CLIENTS):
             last_requests[key] = max(received_at, last_requests.get(key, ""))
     return [(*key, received_at) for key, received_at in sorted(last_requests.items())]

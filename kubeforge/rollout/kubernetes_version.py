@@ -22,7 +22,7 @@ from kubeforge.software import packages, selection, switching
 from kubeforge.state import local as states
 
 
-def _describe_components(changes: Collection[switching.MinorChange]) -> str:
+def _describe_components(changes: Collection[switching.VersionChange]) -> str:
     return ", ".join(dict.fromkeys(change.component for change in changes))
 
 
@@ -102,7 +102,9 @@ def save_backup(
     )
 
 
-def second_rollout(inventory: model.Inventory, switch: switching.Switch) -> tuple[switching.MinorChange, ...]:
+def second_rollout(
+    inventory: model.Inventory, switch: switching.Switch
+) -> tuple[switching.VersionChange, ...]:
     """Return the changes that have to wait for a first rollout, if there are any.
 
     When an upgrade continues, the clients wait even if all API servers have the new version: a run begins by
@@ -111,8 +113,7 @@ def second_rollout(inventory: model.Inventory, switch: switching.Switch) -> tupl
     if len(switch.phases) != 1:
         return switch.phases[-1] if switch.phases else ()
     upgrades_clients = all(
-        change.component != "kube-apiserver" and change.minors[0] < change.minors[1]
-        for change in switch.phases[0]
+        change.component != "kube-apiserver" and change.is_upgrade for change in switch.phases[0]
     )
     is_continued = upgrades_clients and upstream.uses_upstream(inventory, "kube-apiserver")
     return switch.phases[0] if is_continued else ()
@@ -120,7 +121,7 @@ def second_rollout(inventory: model.Inventory, switch: switching.Switch) -> tupl
 
 @contextlib.contextmanager
 def holding_back(
-    changes: Collection[switching.MinorChange],
+    changes: Collection[switching.VersionChange],
     facts_by_machine: Mapping[str, facts.Facts],
     state: states.ClusterState,
 ) -> Iterator[None]:

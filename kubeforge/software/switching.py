@@ -14,8 +14,8 @@ type Layout = dict[tuple[str, str], str]
 _API, _CONTROLLERS = "kube-apiserver", "kube-controller-manager"
 
 
-class MinorChange(msgspec.Struct, frozen=True):
-    """One of upstream's binaries on a machine that gets another minor version."""
+class VersionChange(msgspec.Struct, frozen=True):
+    """A component on a machine that gets another version of upstream's, or our service, which has none."""
 
     machine: str
     component: str
@@ -25,6 +25,14 @@ class MinorChange(msgspec.Struct, frozen=True):
     @property
     def minors(self) -> tuple[int, int]:
         return software.parse_version(self.old)[1], software.parse_version(self.new)[1]
+
+    @property
+    def is_upgrade(self) -> bool:
+        return software.parse_version(self.old)[:2] < software.parse_version(self.new)[:2]
+
+    def __str__(self) -> str:
+        old, new = (f"upstream {version}" if version else "KubeForge" for version in (self.old, self.new))
+        return f"switch {self.component} from {old} to {new}"
 
 
 class Switch(msgspec.Struct, frozen=True, kw_only=True):
@@ -39,7 +47,7 @@ class Switch(msgspec.Struct, frozen=True, kw_only=True):
     problems: tuple[str, ...] = ()
     nodes_first: bool = False
     api_minors: tuple[tuple[int, int], ...] = ()
-    phases: tuple[tuple[MinorChange, ...], ...] = ()
+    phases: tuple[tuple[VersionChange, ...], ...] = ()
 
     @property
     def changes_minor_version(self) -> bool:
@@ -65,12 +73,13 @@ def plan_switch(
         for name in selection.components_on_machine(inventory, machine)
     }
     old_versions = {
-        key: _starting_version(programs[key[0]][key[1]], new_versions[key])
-        for key in new_versions
-        if key[1] in programs[key[0]]
+        (machine, name): _starting_version(programs[machine][name], wanted)
+        for (machine, name), wanted in new_versions.items()
+        if name in programs[machine]
     }
-    changed_keys = [key for key in old_versions if old_versions[key] != new_versions[key]]
-    if not changed_keys and (old_versions or not version):
+    compared = (VersionChange(*key, old, new_versions[key]) for key, old in old_versions.items())
+    changes = [change for change in compared if change.old != change.new]
+    if not changes and (old_versions or not version):
         return Switch()
 
     def minor_of(version: str) -> int:
@@ -87,17 +96,14 @@ def plan_switch(
         # A new cluster has no tokens to lose.
         return Switch(risks=(*risks, *_unavailable_features(inventory, new_versions, is_new=True)))
     minor_changes = [
-        MinorChange(*key, old_versions[key], version)
-        for key in changed_keys
-        if old_versions[key] and new_versions[key] and minor_of(old_versions[key]) != minor_of(version)
+        item for item in changes if item.old and item.new and minor_of(item.old) != minor_of(item.new)
     ]
-    joining_names = sorted({key[0] for key in new_versions.keys() - old_versions.keys() if new_versions[key]})
+    joining = {key: version for key, version in new_versions.items() if key not in old_versions}
+    joining_names = sorted({machine for (machine, _), version in joining.items() if version})
     if problems := tuple(_minor_change_problems(minor_changes, joining_names)):
         return Switch(problems=problems)
     risks += _minor_change_risks(inventory, minor_changes)
-    api_minors = {
-        (minor_of(old_versions[key]), minor_of(new_versions[key])) for key in changed_keys if key[1] == _API
-    }
+    api_minors = {(minor_of(item.old), minor_of(item.new)) for item in changes if item.component == _API}
     known_losses = set(_unavailable_features(inventory, old_versions))
     risks += [
         lost_feature
@@ -105,7 +111,7 @@ def plan_switch(
         if lost_feature not in known_losses
     ]
     if not portable_containers and any(
-        key[1] in ("kubelet", _CONTROLLERS) and not old_versions[key] for key in changed_keys
+        change.component in ("kubelet", _CONTROLLERS) and not change.old for change in changes
     ):
         risks.append(
             "This cluster was created by KubeForge 0.1. Upstream's kubelet restarts the containers "
@@ -113,19 +119,10 @@ def plan_switch(
             "older StatefulSets and DaemonSets whose template contains <, > or &. Both happen only once."
         )
     return Switch(
-        changes=tuple(
-            (
-                key[0],
-                (
-                    f"switch {key[1]} from {_implementation_label(old_versions[key])} "
-                    f"to {_implementation_label(new_versions[key])}"
-                ),
-            )
-            for key in changed_keys
-        ),
+        changes=tuple((change.machine, str(change)) for change in changes),
         risks=tuple(risks),
         nodes_first=bool(old) and min(new) < min(old),
-        api_minors=tuple(sorted(pair for pair in api_minors if pair[0] != pair[1])),
+        api_minors=tuple(sorted((before, after) for before, after in api_minors if before != after)),
         phases=_order_by_skew_policy(minor_changes),
     )
 
@@ -137,18 +134,18 @@ def _starting_version(program: installed.Program, wanted: str) -> str:
     return program.reverted_version if is_undone else program.version
 
 
-def _is_upgrade(changes: Sequence[MinorChange]) -> bool:
-    return any(change.minors[0] < change.minors[1] for change in changes)
+def _is_upgrade(changes: Sequence[VersionChange]) -> bool:
+    return any(change.is_upgrade for change in changes)
 
 
-def _order_by_skew_policy(changes: Sequence[MinorChange]) -> tuple[tuple[MinorChange, ...], ...]:
+def _order_by_skew_policy(changes: Sequence[VersionChange]) -> tuple[tuple[VersionChange, ...], ...]:
     """No client may be newer than an API server, so those go first in an upgrade and last in a downgrade."""
     servers = tuple(change for change in changes if change.component == _API)
     clients = tuple(change for change in changes if change.component != _API)
     return tuple(filter(None, (servers, clients) if _is_upgrade(changes) else (clients, servers)))
 
 
-def _minor_change_problems(changes: Sequence[MinorChange], joining_names: Sequence[str]) -> Iterator[str]:
+def _minor_change_problems(changes: Sequence[VersionChange], joining_names: Sequence[str]) -> Iterator[str]:
     for minors in sorted({change.minors for change in changes}):
         affected = [change for change in changes if change.minors == minors]
         components = dict.fromkeys(change.component for change in affected)
@@ -163,7 +160,7 @@ def _minor_change_problems(changes: Sequence[MinorChange], joining_names: Sequen
         )
 
 
-def _minor_change_risks(inventory: model.Inventory, changes: Sequence[MinorChange]) -> Iterator[str]:
+def _minor_change_risks(inventory: model.Inventory, changes: Sequence[VersionChange]) -> Iterator[str]:
     """A minor version is always confirmed, so that neither a typo nor `watch` changes it."""
     if not changes:
         return
@@ -179,15 +176,11 @@ def _minor_change_risks(inventory: model.Inventory, changes: Sequence[MinorChang
         )
 
 
-def _few_machines(changes: Sequence[MinorChange]) -> str:
+def _few_machines(changes: Sequence[VersionChange]) -> str:
     """Name the machines if the API servers keep their version, because those machines then are the cause."""
     if any(change.component == _API for change in changes):
         return ""
     return f" (on {', '.join(dict.fromkeys(change.machine for change in changes))})"
-
-
-def _implementation_label(version: str) -> str:
-    return f"upstream {version}" if version else "KubeForge"
 
 
 def _unavailable_features(

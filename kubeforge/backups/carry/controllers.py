@@ -24,7 +24,7 @@ CONTROLLERS: Final = (
 PREFIXES: Final = (*CONTROLLERS, AUTOSCALERS)
 _MAX_OWNER_DEPTH: Final = 20
 _MANAGED_BY: Final = {
-    "Pod": {kind for kind in controllers.CONTROLLERS if kind[1] != "Deployment"},
+    "Pod": controllers.CONTROLLERS.keys() - {("apps/v1", "Deployment")},
     "ReplicaSet": {("apps/v1", "Deployment")},
     "Job": {("batch/v1", "CronJob")},
 }

@@ -40,7 +40,7 @@ class Dataset:
         self._loaded_keys: set[str] = set()
 
     def _entries(self) -> Iterator[tuple[str, bytes]]:
-        yield from (entry for entry in self._stored if entry[0] not in self._changes)
+        yield from ((key, value) for key, value in self._stored if key not in self._changes)
         yield from ((key, value) for key, value in self._changes.items() if value is not None)
 
     def load(self, selects: Callable[[str], bool], *, is_required: bool = False) -> None:

@@ -12,7 +12,7 @@ from control_plane.api import meta
 from control_plane.api.meta import Object
 from kubeforge.backups.carry import controllers, datasets
 from kubeforge.objects import restore_leftovers
-from kubeforge.workloads.controllers import is_probe, is_ready, is_running, is_static
+from kubeforge.workloads.controllers import REVISION_LABEL, is_probe, is_ready, is_running, is_static
 
 _COMPARED_FIELDS: Final = ("name", "image", "command", "args", "env", "envFrom")
 _MAX_GRACE_SECONDS: Final = 10**9
@@ -101,7 +101,7 @@ def _blocks_rollback(merge: datasets.Merge, owners: controllers.Owners, pod: Obj
         spec.get("podManagementPolicy") != "Parallel"
         and (spec.get("updateStrategy") or {}).get("type") != "OnDelete"
         and bool(revisions)
-        and meta.labels_of(pod).get("controller-revision-hash") not in revisions
+        and meta.labels_of(pod).get(REVISION_LABEL) not in revisions
     )
 
 

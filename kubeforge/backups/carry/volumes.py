@@ -1,7 +1,7 @@
 """Merges PVCs and PersistentVolumes. A PVC keeps the volume that it has now, and no volume is deleted."""
 
 from collections.abc import Iterator, Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 from control_plane.api import meta, pvc_matching
 from control_plane.api.meta import Object
@@ -20,52 +20,56 @@ def claim_keys(pod: Object) -> Iterator[str]:
             yield f"{CLAIMS}{meta.namespace_of(pod)}/{source['claimName']}"
 
 
-def _claim_of(volume: Object | None) -> tuple[str, str]:
-    """Return the key and the UID of a volume's PVC."""
-    reference = (volume["spec"].get("claimRef") if volume else None) or {}
-    return f"{CLAIMS}{reference.get('namespace')}/{reference.get('name')}", reference.get("uid", "")
+class _Claim(NamedTuple):
+    """The PVC that a volume names. Without a `uid`, the volume is not bound to it."""
+
+    key: str
+    uid: str
+
+    @classmethod
+    def of(cls, volume: Object) -> _Claim:
+        ref = volume["spec"].get("claimRef") or {}
+        return cls(f"{CLAIMS}{ref.get('namespace')}/{ref.get('name')}", ref.get("uid", ""))
+
+    def __str__(self) -> str:
+        return self.key.removeprefix(CLAIMS)
+
+    def is_restored(self, merge: datasets.Merge) -> bool:
+        return bool(self.uid) and meta.uid_of(merge.get(self.key) or {}) == self.uid
 
 
 def merge_volumes(merge: datasets.Merge, owners: controllers.Owners, running: Sequence[Object]) -> None:
     """Call this before the PVCs of marked pods are added, which stay only as long as those pods."""
     _merge_claims(merge, owners, running)
     endangered = set(_endangered_claims(merge, owners, running))
-
-    def has_claim(volume: Object | None) -> bool:
-        key, uid = _claim_of(volume)
-        return bool(uid) and meta.uid_of(merge.get(key) or {}) == uid
-
     for key, saved in merge.saved.below(VOLUMES).items():
         # Its PVC has another volume now, so the saved reclaim policy could delete it.
-        if _claim_of(saved)[0] in merge.changes and not has_claim(saved):
+        if (claim := _Claim.of(saved)).key in merge.changes and not claim.is_restored(merge):
             merge.put(key, merge.live.objects.get(key))
     for key, live in merge.live.below(VOLUMES).items():
-        old = merge.saved.objects.get(key)
-        if old and has_claim(old):
-            if _claim_of(old) == _claim_of(live) and any(
+        old, claim = merge.saved.objects.get(key), _Claim.of(live)
+        name = f"PersistentVolume {meta.name_of(live)}"
+        if old and (old_claim := _Claim.of(old)).is_restored(merge):
+            if old_claim == claim and any(
                 old["spec"].get(field) != live["spec"].get(field) for field in ("capacity", "nodeAffinity")
             ):
                 merge.put(key, live)
-            elif _claim_of(live)[1] and _claim_of(live)[0] != _claim_of(old)[0]:
+            elif claim.uid and claim.key != old_claim.key:
                 merge.put(key, _retained(old))  # It has another PVC's data by now.
-                source, target = (_claim_of(volume)[0].removeprefix(CLAIMS) for volume in (live, old))
-                move = f"from PVC {source} to {target}, with the policy Retain"
-                merge.report("changes", f"PersistentVolume {meta.name_of(old)} goes back {move}")
-        elif has_claim(live) and _claim_of(live)[0] in endangered:
+                move = f"from PVC {claim} to {old_claim}, with the policy Retain"
+                merge.report("changes", f"{name} goes back {move}")
+        elif claim.is_restored(merge) and claim.key in endangered:
             merge.put(key, _retained(live))
-            merge.report("data kept", f"PersistentVolume {meta.name_of(live)} gets the reclaim policy Retain")
-        elif has_claim(live):
+            merge.report("data kept", f"{name} gets the reclaim policy Retain")
+        elif claim.is_restored(merge):
             merge.put(key, live)
-        elif _claim_of(live)[1] and not meta.is_deleting(live):
+        elif claim.uid and not meta.is_deleting(live):
             is_bound = (live.get("status") or {}).get("phase") == "Bound"
             if is_bound or live["spec"].get("persistentVolumeReclaimPolicy") == "Retain":
                 merge.put(key, _retained(live))
             if is_bound:
-                merge.report(
-                    "data kept",
-                    f"PVC {_claim_of(live)[0].removeprefix(CLAIMS)} is not in the backup; its "
-                    f"PersistentVolume {meta.name_of(live)} stays, with the reclaim policy Retain",
-                )
+                outcome = f"its {name} stays, with the reclaim policy Retain"
+                merge.report("data kept", f"PVC {claim} is not in the backup; {outcome}")
 
 
 def _retained(volume: Object) -> Object:

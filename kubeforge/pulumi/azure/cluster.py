@@ -119,8 +119,10 @@ class AzureCluster(pulumi.ComponentResource):
             "control_plane": self._control_plane_identity,
             "workers": self._worker_identity,
         }
-        load_balancer = (
-            balancer.create_api_load_balancer(azure_site) if settings.api_load_balancer == "cloud" else None
+        api_address, api_pool = (
+            balancer.create_api_load_balancer(azure_site)
+            if settings.api_load_balancer == "cloud"
+            else (None, None)
         )
         self.addresses = {
             spec.name: azure_site.create_public_ip(spec.name, [azure_site.zones[spec.zone]])
@@ -134,7 +136,7 @@ class AzureCluster(pulumi.ComponentResource):
                 self.network.subnet_id(spec.zone, public=azure_site.is_public(spec)),
                 roles=access_rules.application_security_groups(spec.group),
                 address=self.addresses.get(spec.name),
-                pools=[load_balancer[1]] if load_balancer and spec.group == "control_plane" else [],
+                pools=[api_pool] if api_pool is not None and spec.group == "control_plane" else [],
                 rules=self.network.security_group if settings.existing.network_id else None,
             )
             for spec in planned_machines
@@ -158,9 +160,7 @@ class AzureCluster(pulumi.ComponentResource):
         )
         access.grant_permissions(azure_site, self.network, self._control_plane_identity, after=last_rule)
         balancer_addresses = (
-            [load_balancer[0].ip_address]
-            if load_balancer
-            else self._load_balancer_addresses(planned_machines)
+            [api_address.ip_address] if api_address else self._load_balancer_addresses(planned_machines)
         )
         if settings.dns.name:
             balancer.create_api_dns_record(azure_site, balancer_addresses)
