@@ -1,4 +1,4 @@
-"""The stage that reconciles the cluster's add-ons with the settings, one at a time.
+"""Reconciles the cluster's add-ons with the settings, one at a time.
 
 Progress is recorded in the cluster before and after each change (`applied_records`), so any admin host can
 finish an interrupted run.

@@ -1,4 +1,4 @@
-"""The stage that applies the Ansible roles to every machine, and explains failed steps."""
+"""Applies the Ansible roles to every machine, and explains failed steps."""
 
 import contextlib
 import tempfile

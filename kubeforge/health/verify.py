@@ -1,4 +1,4 @@
-"""The stage that waits for Ready nodes, then tests DNS and cross-node Service traffic from a pod.
+"""Waits for Ready nodes, then tests DNS and cross-node Service traffic from a pod.
 
 `machine_paths` tests the paths that start on machines, and every enabled feature, at the same time.
 So does `local_volume`, which mounts a volume.

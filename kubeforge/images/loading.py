@@ -1,4 +1,4 @@
-"""The stage that loads the `images.archives` and the pushed images on every node that lacks them."""
+"""Loads the `images.archives` and the pushed images on every node that lacks them."""
 
 import contextlib
 from collections.abc import Callable, Collection, Iterator, Mapping

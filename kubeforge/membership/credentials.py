@@ -97,7 +97,7 @@ def revoke_without_api(state: states.ClusterState, names: Collection[str], now: 
 def readmit(state: states.ClusterState, names: Collection[str]) -> None:
     """Accept credentials that are issued from now on for those of `names` that were removed.
 
-    If the API is unavailable, the stage that applies the built-in objects passes this on.
+    If the API is unavailable, `objects.builtin_objects` passes this on.
 
     Raises: errors.ConfigError if a name was revoked under a clock in the future.
     """

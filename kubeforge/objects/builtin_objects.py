@@ -1,4 +1,4 @@
-"""The stage that applies the built-in objects, waits for the nodes and labels them.
+"""Applies the built-in objects, waits for the nodes and labels them.
 
 `apply_when_api_ready` applies the objects while machines are still converging, because kubelets cannot join
 before their bootstrap token exists.

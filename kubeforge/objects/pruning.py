@@ -33,7 +33,7 @@ KINDS = (
 )
 """The kinds to prune, in order.
 
-CRDs stay, because deleting one deletes the users' objects. The stage deletes bootstrap tokens itself.
+CRDs stay, because deleting one deletes the users' objects. `builtin_objects` deletes bootstrap tokens itself.
 """
 _NAMESPACES = ("kube-system", "kube-public")
 

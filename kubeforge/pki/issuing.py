@@ -1,4 +1,4 @@
-"""The stage that issues missing certificates, renews expiring ones and removes obsolete files.
+"""Issues missing certificates, renews expiring ones and removes obsolete files.
 
 If nothing is due, a second run changes no file. With `dry_run`, it only reports the changes.
 """
@@ -38,7 +38,7 @@ class Change(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Result(msgspec.Struct, frozen=True, kw_only=True):
-    """The stage's changes, and the secret of the nodes' bootstrap tokens, which is empty if none joins.
+    """What has changed, and the secret of the nodes' bootstrap tokens, which is empty if none joins.
 
     With `encrypts_later`, another run has to start the encryption of Secrets once the key is distributed.
     """

@@ -1,4 +1,4 @@
-"""The stage that collects facts from all machines in parallel, and reports all errors together."""
+"""Collects facts from all machines in parallel, and reports all errors together."""
 
 import time
 from collections.abc import Callable, Collection, Mapping

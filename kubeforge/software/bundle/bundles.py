@@ -1,4 +1,4 @@
-"""The stage that builds a bundle for each architecture among the nodes.
+"""Builds a bundle for each architecture among the nodes.
 
     bundle/<architecture>/python.tar.gz  wheels/*.whl  requirements.txt  images/*.tar  manifest.json
 
