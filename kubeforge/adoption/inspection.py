@@ -11,8 +11,7 @@ from control_plane.api import meta
 from kubeforge import errors, fan_out
 from kubeforge.adoption import assessment, machines, objects
 from kubeforge.inventory import load, model
-from kubeforge.preflight import checks, facts
-from kubeforge.preflight import inspection as preflight
+from kubeforge.preflight import checks, facts, inspection
 from kubeforge.state import local as states
 
 type Progress = Callable[[str, str], None]
@@ -106,7 +105,7 @@ def read_machine_facts(
     inventory: model.Inventory, known_hosts: Path, progress: Progress
 ) -> dict[str, facts.Facts]:
     """Return the facts of all machines. Raises: errors.MachineError if one is unreachable."""
-    facts_by_machine, unreachable_errors = preflight.gather_all_facts(inventory, known_hosts, progress)
+    facts_by_machine, unreachable_errors = inspection.gather_all_facts(inventory, known_hosts, progress)
     if unreachable_errors:
         raise errors.MachineError(list(map(str, unreachable_errors)), hint=unreachable_errors[0].hint)
     return facts_by_machine

@@ -16,12 +16,12 @@ from kubeforge.change.step import Action, Context
 from kubeforge.commands import up
 from kubeforge.commands.results import Machines
 from kubeforge.commands.steps import bundle
-from kubeforge.converge import playbooks as converge
+from kubeforge.converge import playbooks
 from kubeforge.inventory import members, model
-from kubeforge.pki import issuing as pki
+from kubeforge.pki import issuing
 from kubeforge.rollout import config_rollout, rollout
 from kubeforge.rollout.waves import Wave
-from kubeforge.software import selection as software
+from kubeforge.software import selection
 from kubeforge.state import identity
 from kubeforge.state import local as states
 
@@ -162,7 +162,7 @@ class Adoption:
             json.dumps(variables),
         )
         log = "-".join(("adopt", tag, *names))
-        converge.play(
+        playbooks.play(
             self._inventory,
             self._cluster_state,
             self._report_step,
@@ -180,15 +180,15 @@ class Adoption:
             self._adoption_record,
         )
         facts_by_machine = inspection.read_machine_facts(inventory, state.known_hosts, self._report_step)
-        software.run(
+        selection.run(
             inventory,
             {name: machine_facts.arch for name, machine_facts in facts_by_machine.items()},
             state,
             functools.partial(self._report_step, ""),
         )
-        pki.run(inventory, state, context.now, joining=frozenset())
+        issuing.run(inventory, state, context.now, joining=frozenset())
         bundles = bundle.build(context, Machines(inventory, facts_by_machine)).by_machine
-        converge.write_ansible_inventory(inventory, state, bundles)
+        playbooks.write_ansible_inventory(inventory, state, bundles)
         if not progress.touched:
             progress.proxy, progress.touched = (
                 objects.call_as_admin(state, api_changes.read_kube_proxy_fields),

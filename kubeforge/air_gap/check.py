@@ -6,8 +6,7 @@ from collections.abc import Iterator, Mapping
 from kubeforge.addons import offline
 from kubeforge.air_gap import needs
 from kubeforge.config import software
-from kubeforge.images import loading as image_stage
-from kubeforge.images import required_images
+from kubeforge.images import loading, required_images
 from kubeforge.inventory import model
 from kubeforge.preflight import facts
 from kubeforge.software.bundle import air_gap, installer
@@ -37,7 +36,7 @@ def require_complete(inventory: model.Inventory) -> None:
 
 
 def _missing_images(inventory: model.Inventory, store: air_gap.SavedStore) -> Iterator[str]:
-    archived = needs.archived_images(image_stage.archive_paths(inventory))
+    archived = needs.archived_images(loading.archive_paths(inventory))
     requirements = required_images.find(inventory)
     for image, is_certain in needs.wanted_images(
         inventory, requirements, store.contents.skipped_images

@@ -9,11 +9,9 @@ from kubeforge.addons import downloads, saved_charts
 from kubeforge.config import addons, software, upstream
 from kubeforge.images import archives, references, required_images
 from kubeforge.inventory import model
-from kubeforge.software import client_tools
-from kubeforge.software import selection as releases
-from kubeforge.software.base_tree import locks as base_tree
-from kubeforge.software.bundle import air_gap, air_gap_file, cache, cpython, scheduler_plugins
-from kubeforge.software.bundle import bundles as bundle
+from kubeforge.software import client_tools, selection
+from kubeforge.software.base_tree import locks
+from kubeforge.software.bundle import air_gap, air_gap_file, bundles, cache, cpython, scheduler_plugins
 
 type Progress = Callable[[str], None]
 type Step = Callable[[], object]
@@ -33,22 +31,22 @@ def fetch_steps(
     kubectl = client_tools.admin_host_release(inventory, contents.admin_host)
     yield step(client_tools.fetch, kubectl, inventory, progress, store)
     packages = {
-        item for versions in releases.package_versions(inventory).values() for item in versions.items()
+        item for versions in selection.package_versions(inventory).values() for item in versions.items()
     }
     for architecture in contents.architectures:
         for name, version in sorted(packages):
             if not (name in upstream.COMPONENTS and settings.upstream.path):
-                yield step(releases.fetch_package, inventory, name, version, architecture, progress, store)
+                yield step(selection.fetch_package, inventory, name, version, architecture, progress, store)
         for program in ("kubectl", "crictl"):
             release = client_tools.release_of(program, inventory, software.ARCHITECTURES[architecture])
             yield step(client_tools.fetch, release, inventory, progress, store)
         yield step(
             cpython.fetch, cpython.pinned(architecture), settings.software.conda_mirror, store, progress
         )
-        yield step(bundle.fetch_dependencies, architecture, inventory.node_extras, store, progress)
+        yield step(bundles.fetch_dependencies, architecture, inventory.node_extras, store, progress)
         if settings.software.system_packages == "bundled":
             yield step(_fetch_base_tree, inventory, architecture, store, progress)
-        yield step(bundle.build_programs, architecture, settings.images, store, progress)
+        yield step(bundles.build_programs, architecture, settings.images, store, progress)
     for plugin in settings.scheduler.plugins:
         yield step(scheduler_plugins.get_or_build_wheel, inventory.path.parent / plugin, progress, store)
 
@@ -56,9 +54,9 @@ def fetch_steps(
 def _fetch_base_tree(
     inventory: model.Inventory, architecture: str, store: cache.Cache, progress: Progress
 ) -> None:
-    tree = base_tree.fetch_tree(inventory, architecture, progress)
+    tree = locks.fetch_tree(inventory, architecture, progress)
     if isinstance(store, air_gap.RecordingStore):
-        store.add_entry(base_tree.AIR_GAP_KIND, architecture, tree.directory)
+        store.add_entry(locks.AIR_GAP_KIND, architecture, tree.directory)
 
 
 def uses_helm(inventory: model.Inventory) -> bool:

@@ -13,11 +13,10 @@ from kubeforge import __version__, errors, paths
 from kubeforge.addons import offline
 from kubeforge.air_gap import needs
 from kubeforge.config import software
-from kubeforge.images import loading as image_stage
-from kubeforge.images import registry, required_images
+from kubeforge.images import loading, registry, required_images
 from kubeforge.inventory import model
 from kubeforge.rollout import etcd
-from kubeforge.software import selection as releases
+from kubeforge.software import selection
 from kubeforge.software.bundle import air_gap, air_gap_file, cache, installer
 
 _EXECUTABLES = {
@@ -54,9 +53,7 @@ def run(inventory: model.Inventory, target: Path, request: Request, progress: ne
     Raises: errors.BundleError, errors.ConfigError.
     """
     inventory = with_file(inventory, "")  # The setting names the file that does not exist yet.
-    archives = dict(
-        zip(inventory.settings.images.archives, image_stage.archive_paths(inventory), strict=True)
-    )
+    archives = dict(zip(inventory.settings.images.archives, loading.archive_paths(inventory), strict=True))
     contents = air_gap_file.Contents(
         version=__version__,
         architectures=request.architectures,
@@ -75,7 +72,7 @@ def run(inventory: model.Inventory, target: Path, request: Request, progress: ne
                 step()
             _fetch_etcd_steps(inventory, request, store, progress)
             pulled, notes = _pull_images(inventory, request, store, scratch, progress)
-            files |= {f"{image_stage.PULLED}/{path.name}": path for path in pulled.values()}
+            files |= {f"{loading.PULLED}/{path.name}": path for path in pulled.values()}
             (scratch / air_gap_file.CONTENTS).write_bytes(msgspec.json.format(msgspec.json.encode(contents)))
             files = {
                 air_gap_file.CONTENTS: scratch / air_gap_file.CONTENTS,
@@ -153,7 +150,7 @@ def _fetch_etcd_steps(
             {"": request.running_etcd}, settings.versions.etcd.removeprefix("v")
         ):
             for architecture in request.architectures:
-                releases.fetch_package(inventory, "etcd", version, architecture, progress, store)
+                selection.fetch_package(inventory, "etcd", version, architecture, progress, store)
 
 
 def _pull_images(
@@ -164,7 +161,7 @@ def _pull_images(
     notes = [*requirements.problems, *required_images.notes(inventory, requirements)]
     if inventory.settings.container_runtime.endpoint:
         notes.append("no image is saved, because only KubeForge's containerd can import them")
-    archived = needs.archived_images(image_stage.archive_paths(inventory))
+    archived = needs.archived_images(loading.archive_paths(inventory))
     wanted = needs.wanted_images(inventory, requirements, request.skipped_images)
     architectures = [software.ARCHITECTURES[name] for name in request.architectures]
     pulled, failures = dict[str, Path](), list[str]()

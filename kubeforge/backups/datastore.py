@@ -16,7 +16,7 @@ from control_plane.lib.datastore_files import archive, entries
 from control_plane.lib.files import atomic_write
 from kubeforge import errors
 from kubeforge.backups import restore_preparation
-from kubeforge.converge import playbooks as converge
+from kubeforge.converge import playbooks
 from kubeforge.inventory import model
 from kubeforge.state import encryption, encryption_keys
 from kubeforge.state import local as states
@@ -59,7 +59,7 @@ def save(inventory: model.Inventory, state: states.ClusterState, file: Path, pro
                 inventory, kubeforge_data_file=str(data), kubeforge_holder=machine.name
             )
             try:
-                converge.play(
+                playbooks.play(
                     inventory, state, progress, playbook=BACKUP, log_name="backup", arguments=arguments
                 )
                 progress(machine.name, "verifying the backup")
@@ -87,7 +87,7 @@ def present_data(
             )
             with contextlib.ExitStack() as stack:
                 try:
-                    converge.play(
+                    playbooks.play(
                         inventory, state, progress, playbook=BACKUP, log_name="restore", arguments=arguments
                     )
                     stored = stack.enter_context(entries.open_datastore(data))
@@ -170,7 +170,7 @@ def replace_data(
             kubeforge_data_revision=revision_after_restore(),
             kubeforge_holders=names,
         )
-        converge.play(inventory, state, progress, playbook=RESTORE, log_name="restore", arguments=arguments)
+        playbooks.play(inventory, state, progress, playbook=RESTORE, log_name="restore", arguments=arguments)
 
 
 def resume_services(
@@ -189,7 +189,7 @@ def resume_services(
     """
     variables = json.dumps({"kubeforge_new_nodes": sorted(new_nodes)})
     arguments = ("--extra-vars", variables, "--limit", ",".join(machines))
-    converge.play(inventory, state, progress, playbook=RESUME, log_name="restore", arguments=arguments)
+    playbooks.play(inventory, state, progress, playbook=RESUME, log_name="restore", arguments=arguments)
 
 
 def recover_etcd_quorum(
@@ -205,4 +205,4 @@ def recover_etcd_quorum(
     """
     limit = ("--limit", ",".join({survivor, *running}))
     arguments = (*_playbook_arguments(inventory, kubeforge_survivor=survivor), *limit)
-    converge.play(inventory, state, progress, playbook=RECOVER, log_name="recover", arguments=arguments)
+    playbooks.play(inventory, state, progress, playbook=RECOVER, log_name="recover", arguments=arguments)

@@ -5,7 +5,7 @@ from collections.abc import Collection, Mapping
 from control_plane.api import resources
 from control_plane.client import rest
 from kubeforge import api_session, errors
-from kubeforge.converge import playbooks as converge
+from kubeforge.converge import playbooks
 from kubeforge.inventory import members, model
 from kubeforge.objects import manifests
 from kubeforge.preflight import datastore_state, facts
@@ -75,7 +75,7 @@ def allow_empty_datastore(
     inventory: model.Inventory,
     state: states.ClusterState,
     installed: Collection[str],
-    progress: converge.Progress,
+    progress: playbooks.Progress,
 ) -> None:
     """Let this run and its successors create an empty datastore, as for a new cluster.
 
@@ -84,10 +84,10 @@ def allow_empty_datastore(
     """
     if installed:
         if not (state.ansible_dir / "inventory.yml").exists():
-            converge.write_ansible_inventory(inventory, state, {})
+            playbooks.write_ansible_inventory(inventory, state, {})
         arguments: tuple[str, ...] = ("--limit", ",".join(installed), "--tags", "restart")
         arguments += ("--extra-vars", '{"kubeforge_restart_api_servers": true}')
-        converge.play(inventory, state, progress, playbook=_RESTART, log_name="restart", arguments=arguments)
+        playbooks.play(inventory, state, progress, playbook=_RESTART, log_name="restart", arguments=arguments)
     states.write_atomic(state.uninitialized_marker, "")
 
 

@@ -13,15 +13,13 @@ from kubeforge.change.step import Action, Context
 from kubeforge.cli import common, execution, output
 from kubeforge.commands import system_packages
 from kubeforge.config import backups, node_storage
-from kubeforge.converge import ansible
-from kubeforge.converge import playbooks as converge
+from kubeforge.converge import ansible, playbooks
 from kubeforge.destruction import cloud_cleanup
 from kubeforge.destruction import machines as destruction
 from kubeforge.inventory import clouds, hybrid, model
 from kubeforge.migrations import network_plugin
 from kubeforge.objects import volume_losses
-from kubeforge.preflight import inspection as preflight
-from kubeforge.preflight import ownership
+from kubeforge.preflight import inspection, ownership
 from kubeforge.progress import Reporter
 from kubeforge.providers import provisioning
 from kubeforge.remote_state import exchange
@@ -223,7 +221,7 @@ def _clean(
         msgspec.structs.replace(inventory, machines=tuple(machines)),
     )
     # The reset reports unreachable machines.
-    facts_by_name, _ = preflight.gather_all_facts(subset, state.known_hosts, lambda machine, text: None)
+    facts_by_name, _ = inspection.gather_all_facts(subset, state.known_hosts, lambda machine, text: None)
     ownership_errors = {
         name: ownership.reset_problem(machine_facts, cluster_id)
         for name, machine_facts in facts_by_name.items()
@@ -233,7 +231,7 @@ def _clean(
         raise errors.MachineError(problems, hint="nothing was removed")
     if not (machines := system_packages.remove_leftovers(machines, facts_by_name, state)):
         return
-    converge.write_ansible_inventory(network_plugin.with_both_plugins(inventory, facts_by_name), state, {})
+    playbooks.write_ansible_inventory(network_plugin.with_both_plugins(inventory, facts_by_name), state, {})
     saves = True
     holders = [
         machine

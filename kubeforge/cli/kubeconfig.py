@@ -13,9 +13,8 @@ from kubeforge import api_session, errors
 from kubeforge.cli import common, output
 from kubeforge.config import decode
 from kubeforge.inventory import model
-from kubeforge.pki import issuing as pki
-from kubeforge.pki import kubeconfig_merge
-from kubeforge.remote_state import fetching as remote_state
+from kubeforge.pki import issuing, kubeconfig_merge
+from kubeforge.remote_state import fetching
 from kubeforge.state import local as states
 from kubeforge.users import tokens
 
@@ -114,10 +113,10 @@ def _renew_admin_kubeconfigs(
     inventory: model.Inventory, state: states.ClusterState, now: datetime.datetime
 ) -> None:
     """Raises: errors.StateError if the admin kubeconfig would not work."""
-    if pki.are_admin_kubeconfigs_due(inventory, state, now) and (state.pki_dir / "ca.key").exists():
+    if issuing.are_admin_kubeconfigs_due(inventory, state, now) and (state.pki_dir / "ca.key").exists():
         # A run that holds the lock renews them itself, and the directory may be read-only.
         with contextlib.suppress(states.StateLockedError, OSError), state.lock():
-            pki.issue_admin_kubeconfigs(pki.with_installed_api(inventory, state), state, now)
+            issuing.issue_admin_kubeconfigs(issuing.with_installed_api(inventory, state), state, now)
     for stored in certificate_files.find_certificates(state.root):
         certificate = stored.certificate
         if stored.path == state.kubeconfig.name and not certificates.is_valid_at(certificate, now):
@@ -146,7 +145,7 @@ def _revoke_user_kubeconfigs(
 
     count, remaining = api_session.run(state, revoke_credentials)
     # A revocation must not wait for the cluster's lock. A restore may have read the records already, though.
-    if count and (holder := remote_state.running_command(inventory, state)) and holder.what == "restore":
+    if count and (holder := fetching.running_command(inventory, state)) and holder.what == "restore":
         raise errors.StateError(
             f"{user}'s kubeconfigs are revoked, but the restore that {holder.who} is running may undo that",
             hint="run this command again when the restore has finished",

@@ -15,7 +15,7 @@ from kubeforge.effects import guard
 from kubeforge.health import last_failure
 from kubeforge.inventory import applied, members, model
 from kubeforge.membership import removal_plan
-from kubeforge.preflight import inspection as preflight
+from kubeforge.preflight import inspection
 from kubeforge.providers import provisioning
 from kubeforge.remote_state import session
 from kubeforge.rollout import kubernetes_rollback, lasting_changes, waves
@@ -46,7 +46,7 @@ def rollback(
         connected_inventory = pending_edits.connect_playbooks(held_back, state)
         with contextlib.closing(common.create_reporter()) as view:
             view.stage_started("preflight")
-            facts_by_name = preflight.run(
+            facts_by_name = inspection.run(
                 connected_inventory,
                 state.known_hosts,
                 view.step,

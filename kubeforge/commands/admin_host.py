@@ -7,10 +7,10 @@ from collections.abc import Callable
 from kubeforge import errors, fan_out
 from kubeforge.converge import ansible, backups, programs
 from kubeforge.inventory import members, model
-from kubeforge.pki import issuing as pki
+from kubeforge.pki import issuing
 from kubeforge.providers import interface, provisioning
 from kubeforge.providers.local import host, image
-from kubeforge.software import selection as releases
+from kubeforge.software import selection
 from kubeforge.software.bundle import bundles as bundle
 from kubeforge.software.bundle import cpython, scheduler_plugins
 from kubeforge.state import encryption, volume_keys
@@ -48,9 +48,9 @@ def prepare_admin_host(
         backups.require_usable_storage(inventory, state)
     if settings.backup.volumes:
         volume_keys.require_passphrase(state)
-    pki.check_cas(inventory, state, now)
+    issuing.check_cas(inventory, state, now)
     scheduler_plugins.run(settings.scheduler, inventory.path.parent, state, progress)
-    releases.prefetch_packages(inventory, progress)
+    selection.prefetch_packages(inventory, progress)
     if settings.provider != "local":
         fill_cache(inventory, state, progress)
         return
@@ -73,7 +73,7 @@ def fill_cache(
     inventory: model.Inventory, state: states.ClusterState, progress: Callable[[str], None]
 ) -> None:
     """Build what new machines will need, without installing anything on this computer."""
-    settings, architectures = inventory.settings, sorted(releases.expected_architectures(inventory))
+    settings, architectures = inventory.settings, sorted(selection.expected_architectures(inventory))
     pythons = cpython.choose_locks(settings.software, state, architectures).values()
     mirror, extras = settings.software.conda_mirror, inventory.node_extras
     bundles = bundle.run(pythons, settings.images, state, progress, extras=extras, conda_mirror=mirror)

@@ -20,7 +20,7 @@ from kubeforge.commands.results import Machines
 from kubeforge.commands.steps.preflight import Findings, Postponed, Preflight
 from kubeforge.inventory import model
 from kubeforge.migrations import interface, kinds, record, schedule
-from kubeforge.pki import issuing as pki
+from kubeforge.pki import issuing
 from kubeforge.providers import provisioning
 from kubeforge.ssh import client as ssh
 from kubeforge.state import local as states
@@ -170,7 +170,7 @@ def _run_step(
 
         up.run(context, inventory, (Action(name, work),))
 
-    pki.issue_admin_kubeconfigs(inventory, context.state, context.now)
+    issuing.issue_admin_kubeconfigs(inventory, context.state, context.now)
     if step.before:
         act(step.name, step.before)
     if step.until:

@@ -7,7 +7,7 @@ from kubeforge.change.step import Context
 from kubeforge.commands import decision
 from kubeforge.commands.observation import Observed, Request
 from kubeforge.commands.results import Provided, inventory_of
-from kubeforge.converge import playbooks as converge
+from kubeforge.converge import playbooks
 from kubeforge.inventory import clouds, members, model
 from kubeforge.membership import credentials, recognition, removal_plan
 from kubeforge.preflight import facts, ownership, trust
@@ -38,7 +38,7 @@ def accept_losses(context: Context, observed: Observed) -> None:
     if observed.loss:
         context.reporter.note(f"warning: starting with an empty datastore, because {observed.loss}")
         if recognized.lost or removal_plan.with_new_address(inventory, members.read(state)):
-            converge.write_ansible_inventory(inventory, state, {})
+            playbooks.write_ansible_inventory(inventory, state, {})
         installed_names = sorted(facts_by_name.keys() - set(observed.new_names))
         lost_datastore.allow_empty_datastore(inventory, state, installed_names, context.reporter.step)
     if recognized.lost:

@@ -20,13 +20,12 @@ from kubeforge.consent import NO_CONSENT, Consent
 from kubeforge.converge import backups, firewall, selection
 from kubeforge.effects import assessment
 from kubeforge.health import last_failure, public_ports
-from kubeforge.images import loading as images
+from kubeforge.images import loading
 from kubeforge.inventory import applied, clouds, members, model, validate_networks
 from kubeforge.membership import lost_volumes, recognition, removal_plan
 from kubeforge.migrations import interface, kinds, record, schedule
-from kubeforge.pki import issuing as pki
-from kubeforge.preflight import checks, facts, ownership, runtime_paths, trust
-from kubeforge.preflight import inspection as preflight
+from kubeforge.pki import issuing
+from kubeforge.preflight import checks, facts, inspection, ownership, runtime_paths, trust
 from kubeforge.preflight.facts import Facts
 from kubeforge.protections import survey
 from kubeforge.protections.model import Findings
@@ -159,7 +158,7 @@ def can_observe(wanted: model.Inventory, state: states.ClusterState, absent: Col
 
 
 def observe(
-    wanted: model.Inventory, state: states.ClusterState, request: Request, progress: preflight.Progress
+    wanted: model.Inventory, state: states.ClusterState, request: Request, progress: inspection.Progress
 ) -> Observed:
     """Observe the records, the machines and the API. `wanted` says how to reach the machines.
 
@@ -197,7 +196,7 @@ def _read_records(wanted: model.Inventory, state: states.ClusterState, request: 
         fingerprint=identity.cluster_fingerprint(state),
         outdated=clouds.machines_to_replace(wanted, state),
         interrupted_wave=upgrade.interrupted_wave(state),
-        has_pushed_images=images.has_pushed_images(wanted, state),
+        has_pushed_images=loading.has_pushed_images(wanted, state),
     )
     if not wanted.derived.migration and (unfinished := record.read(state)):
         observed.unfinished, observed.migration = unfinished, schedule.remaining_steps(unfinished, wanted)
@@ -209,15 +208,15 @@ def _read_records(wanted: model.Inventory, state: states.ClusterState, request: 
 
 
 def _observe_machines(
-    observed: Observed, state: states.ClusterState, request: Request, progress: preflight.Progress
+    observed: Observed, state: states.ClusterState, request: Request, progress: inspection.Progress
 ) -> None:
     """Raises: errors.KubeforgeError if a machine fails a check."""
-    facts_by_name = preflight.run(
+    facts_by_name = inspection.run(
         observed.inventory,
         state.known_hosts,
         progress,
         observed.fingerprint,
-        preflight.cached_facts_outside_limit(observed.inventory, state, request.scope.limit),
+        inspection.cached_facts_outside_limit(observed.inventory, state, request.scope.limit),
         lambda found: _observe_migration(observed, found, state, request),
         observed.recorded,
         request.absent,
@@ -245,8 +244,8 @@ def _observe_machines(
         for machine in inventory.machines
     )
     observed.inventory = inventory = msgspec.structs.replace(inventory, machines=machines)
-    observed.starts_encrypting = pki.starts_encrypting(inventory, state)
-    observed.has_unencrypted_secrets = pki.has_unencrypted_secrets(inventory, state)
+    observed.starts_encrypting = issuing.starts_encrypting(inventory, state)
+    observed.has_unencrypted_secrets = issuing.has_unencrypted_secrets(inventory, state)
     if not observed.loss:
         observed.warnings += lost_volumes.lost_volume_warnings(
             inventory, state, [name for name in observed.new_names if name not in request.absent]
@@ -274,7 +273,7 @@ def _assumed_facts(
     """Take an absent member to be as it last was, and any other absent machine to be empty."""
     if not (absent := observed.request.absent):
         return {}
-    cached, empty = preflight.read_cached_facts(state), facts.Facts(arch=next(iter(inspected.values())).arch)
+    cached, empty = inspection.read_cached_facts(state), facts.Facts(arch=next(iter(inspected.values())).arch)
     return {name: cached.get(name, empty) if name in observed.recorded else empty for name in sorted(absent)}
 
 
@@ -303,7 +302,7 @@ def _observe_migration(
     )
     if request.may_migrate and not request.absent:  # Only running machines show whether it is possible.
         # An admin host that has only just fetched the state has kubeconfigs for the API's future address.
-        pki.issue_admin_kubeconfigs(observed.inventory, state, request.now)
+        issuing.issue_admin_kubeconfigs(observed.inventory, state, request.now)
         with consent.collecting(observed.migration_refusals):
             require_possible(due, installed, wanted, state, request.consent)
             observed.migration_risks += (

@@ -11,7 +11,7 @@ import msgspec
 
 from kubeforge import errors
 from kubeforge.commands import up
-from kubeforge.converge import playbooks as converge
+from kubeforge.converge import playbooks
 from kubeforge.inventory import applied, members, model
 from kubeforge.providers import provisioning
 from kubeforge.state import local as states
@@ -104,7 +104,7 @@ def connect_playbooks(held_back: HeldBack, state: states.ClusterState) -> model.
     """
     inventory = provisioning.with_connections(held_back.inventory, state)
     if held_back.warnings and applied.read(state):
-        converge.write_ansible_inventory(inventory, state, {})
+        playbooks.write_ansible_inventory(inventory, state, {})
     return inventory
 
 

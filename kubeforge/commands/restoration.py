@@ -24,8 +24,7 @@ from kubeforge.membership import lost_volumes, removal_plan
 from kubeforge.migrations import kinds, schedule
 from kubeforge.migrations import record as migration_record
 from kubeforge.objects import builtin_objects, restore_leftovers
-from kubeforge.preflight import facts, ownership
-from kubeforge.preflight import inspection as preflight
+from kubeforge.preflight import facts, inspection, ownership
 from kubeforge.providers import provisioning
 from kubeforge.state import identity, journal
 from kubeforge.state import local as states
@@ -211,7 +210,7 @@ def _find_unreachable(inventory: model.Inventory, state: states.ClusterState) ->
     needed = {machine.name for machine in (*inventory.control_plane, *inventory.etcd)}
     others = tuple(machine for machine in inventory.machines if machine.name not in needed)
     subset = msgspec.structs.replace(inventory, machines=others)
-    reached, _ = preflight.gather_all_facts(subset, state.known_hosts, lambda machine, text: None)
+    reached, _ = inspection.gather_all_facts(subset, state.known_hosts, lambda machine, text: None)
     return [machine.name for machine in others if machine.name not in reached]
 
 
@@ -301,7 +300,7 @@ def _datastore_facts(inventory: model.Inventory, state: states.ClusterState) -> 
         return {}
     holders = tuple(datastore.datastore_machines(provisioning.with_connections(inventory, state)))
     subset = msgspec.structs.replace(inventory, machines=holders)
-    facts_by_name, _ = preflight.gather_all_facts(subset, state.known_hosts, lambda machine, text: None)
+    facts_by_name, _ = inspection.gather_all_facts(subset, state.known_hosts, lambda machine, text: None)
     cluster_id = identity.cluster_fingerprint(state)
     return {
         name: found

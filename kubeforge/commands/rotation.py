@@ -22,8 +22,7 @@ from kubeforge.commands.steps.upgrade import NewRelease
 from kubeforge.converge import backups
 from kubeforge.inventory import applied, members, model
 from kubeforge.membership import removal_plan
-from kubeforge.pki import adopted_encryption, desired_certificates, encryption
-from kubeforge.pki import issuing as pki
+from kubeforge.pki import adopted_encryption, desired_certificates, encryption, issuing
 from kubeforge.pki import rotation as rings
 from kubeforge.providers import provisioning
 from kubeforge.remote_state import revisions
@@ -273,7 +272,7 @@ def _renew_dependents(
     else:
         count = api_session.run(state, credential_renewal.rewrite_secrets)
         objects = f"{count} Secrets"
-        if pki.has_unencrypted_secrets(inventory, state):
+        if issuing.has_unencrypted_secrets(inventory, state):
             states.write_atomic(state.encrypted_secrets_marker, "")
     return f"{objects} were re-encrypted with a new key. The old one is kept for restoring older backups."
 

@@ -12,8 +12,7 @@ from typing import Any
 import msgspec
 
 from kubeforge import errors, waiting
-from kubeforge.converge import ansible, events, programs, records
-from kubeforge.converge import playbooks as converge
+from kubeforge.converge import ansible, events, playbooks, programs, records
 from kubeforge.inventory import model
 from kubeforge.progress import CHANGED_PREFIX
 from kubeforge.ssh import client as ssh
@@ -183,4 +182,4 @@ class RenderedCalls:
                 self.change_counts[result.host] += 1
                 self._progress(result.host, f"{CHANGED_PREFIX}{result.task}")
         if failures := events.collect_failures([result]):
-            raise converge.error_from_failures(failures, log_path)
+            raise playbooks.error_from_failures(failures, log_path)

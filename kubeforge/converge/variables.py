@@ -42,8 +42,7 @@ from kubeforge.inventory import clouds as inventory_clouds
 from kubeforge.inventory.features import table as features
 from kubeforge.inventory.text import is_template
 from kubeforge.pki import desired_certificates
-from kubeforge.software import packages
-from kubeforge.software import selection as software
+from kubeforge.software import packages, selection
 from kubeforge.software.base_tree import locations
 from kubeforge.software.bundle import bundles, images, release
 from kubeforge.state import identity, revocations
@@ -84,7 +83,7 @@ def build_ansible_inventory(
     hosts = {
         machine.name: host_variables(inventory, machine, state, bundle_of) for machine in inventory.machines
     }
-    for name, installed_packages in software.read(state).items():
+    for name, installed_packages in selection.read(state).items():
         hosts.get(name, {}).update(_software_variables(installed_packages))
     for name, location in locations.read(state).items():
         hosts.get(name, {})["kubeforge_bundled"] = location.ansible_variable()

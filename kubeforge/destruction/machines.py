@@ -10,7 +10,7 @@ import msgspec
 from kubeforge import data_loss
 from kubeforge.config import node_storage
 from kubeforge.consent import NO_CONSENT, Consent
-from kubeforge.converge import playbooks as converge
+from kubeforge.converge import playbooks
 from kubeforge.destruction import backups, holdings, losses
 from kubeforge.destruction.losses import Departure
 from kubeforge.effects import assessment, guard, nodes
@@ -132,7 +132,7 @@ def _play_reset(
     inventory_file: Path | None = None,
 ) -> None:
     variables = json.dumps({"kubeforge_kept_volumes": kept})
-    converge.play(
+    playbooks.play(
         inventory,
         state,
         progress,

@@ -11,13 +11,12 @@ import paramiko
 
 from kubeforge import errors
 from kubeforge.consent import NO_CONSENT, Consent
-from kubeforge.converge import playbooks as converge
+from kubeforge.converge import playbooks
 from kubeforge.destruction import losses
 from kubeforge.destruction import machines as destruction
 from kubeforge.inventory import members, model
 from kubeforge.membership import credentials, etcd, quorum_check, removal_plan
-from kubeforge.preflight import inspection as preflight
-from kubeforge.preflight import kubelet_certificates, ownership
+from kubeforge.preflight import inspection, kubelet_certificates, ownership
 from kubeforge.providers import provisioning
 from kubeforge.ssh import client as ssh
 from kubeforge.state import identity, journal, revocations
@@ -218,7 +217,7 @@ def _reset_machines(
     for member in to_remove:
         machine = inventory.find_machine(member.name) or members.to_machine(member, inventory)
         try:
-            machine_facts = preflight.gather_facts(machine, state.known_hosts)
+            machine_facts = inspection.gather_facts(machine, state.known_hosts)
         except ssh.Unreachable as error:
             warnings.append(
                 f"{error}; KubeForge is still installed on it. If it comes back, run again: "
@@ -248,7 +247,7 @@ def _reset_machines(
     full_inventory = msgspec.structs.replace(inventory, machines=all_machines)
     try:
         # The machines have named their roles themselves, so only this run may see them.
-        with converge.temporary_inventory(full_inventory, state) as file:
+        with playbooks.temporary_inventory(full_inventory, state) as file:
             destruction.reset(full_inventory, state, clearance, sorted(names), progress, file)
     except errors.ConvergeError as error:
         if not force:

@@ -11,7 +11,7 @@ from control_plane.client import config
 from kubeforge import api_session, errors
 from kubeforge.config import api_endpoint
 from kubeforge.consent import NO_CONSENT, Consent
-from kubeforge.converge import playbooks as converge
+from kubeforge.converge import playbooks
 from kubeforge.inventory import clouds, members, model
 from kubeforge.migrations import interface
 from kubeforge.preflight import facts
@@ -174,7 +174,7 @@ def _reload_virtual_ips(run: interface.Run) -> None:
     """
     old, new = (api_endpoint.from_values(values).vip for values in (run.change.old, run.change.new))
     if old and new and old != new:
-        converge.run(
+        playbooks.run(
             run.inventory, run.state, {}, run.reporter.step, playbook=PLAYBOOK, log_name="virtual-ip"
         )
 

@@ -4,9 +4,9 @@ import contextlib
 import datetime
 from collections.abc import Sequence
 
-from kubeforge.converge import playbooks as converge
+from kubeforge.converge import playbooks
 from kubeforge.inventory import example_addresses, locator, model
-from kubeforge.pki import issuing as pki
+from kubeforge.pki import issuing
 from kubeforge.providers import provisioning
 from kubeforge.remote_state import exchange, lock
 from kubeforge.ssh import client as ssh
@@ -74,8 +74,8 @@ def update_local_state(
     if was_fetched:
         locator.reject_other_computer(inventory, state)
     if was_fetched or (state.revision_file.exists() and not state.super_admin_kubeconfig.exists()):
-        pki.issue_admin_kubeconfigs(pki.with_installed_api(inventory, state), state, now)
-        converge.write_ansible_inventory(provisioning.with_saved_key(inventory, state), state, {})
-    elif pki.are_admin_kubeconfigs_due(inventory, state, now):
-        pki.issue_admin_kubeconfigs(pki.with_installed_api(inventory, state), state, now)
+        issuing.issue_admin_kubeconfigs(issuing.with_installed_api(inventory, state), state, now)
+        playbooks.write_ansible_inventory(provisioning.with_saved_key(inventory, state), state, {})
+    elif issuing.are_admin_kubeconfigs_due(inventory, state, now):
+        issuing.issue_admin_kubeconfigs(issuing.with_installed_api(inventory, state), state, now)
     return was_fetched

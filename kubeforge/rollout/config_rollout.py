@@ -17,8 +17,7 @@ from pathlib import Path
 
 from kubeforge import errors, fan_out
 from kubeforge.consent import NO_CONSENT, Consent
-from kubeforge.converge import ansible, programs, records, rendered_calls, role_inputs, selection
-from kubeforge.converge import playbooks as converge
+from kubeforge.converge import ansible, playbooks, programs, records, rendered_calls, role_inputs, selection
 from kubeforge.inventory import connection, model
 from kubeforge.preflight import trust
 from kubeforge.rollout import draining, overlap, rollout, undo_logs, waves
@@ -52,7 +51,7 @@ def run(
     drains: Collection[str] = (),
     check_drain: Callable[[Collection[str]], None] = lambda names: None,
     consent: Consent = NO_CONSENT,
-) -> converge.Result:
+) -> playbooks.Result:
     """Converge the machines that need it.
 
     With `has_etcd`, a machine holds etcd data, so no new etcd cluster may be started. With `opens_firewalls`,
@@ -63,7 +62,7 @@ def run(
     """
     scope = scope or selection.Scope()
     inputs = role_inputs.role_input_digests(
-        converge.write_ansible_inventory(inventory, state, bundle_of), state.root
+        playbooks.write_ansible_inventory(inventory, state, bundle_of), state.root
     )
     config_rollout = _Rollout(inventory, state, progress, has_etcd, switch, drains)
     config_rollout.check_drain, config_rollout.consent = check_drain, consent
@@ -75,7 +74,7 @@ def run(
         progress("", "opening the other machines' firewalls for the new ones")
         firewalls = selection.Selection(out_of_scope, frozenset({"base_firewall"}))
         config_rollout.run_playbook(
-            converge.SITE_PLAYBOOK, "firewall", {}, *firewalls.playbook_arguments(), "--skip-tags", "wait"
+            playbooks.SITE_PLAYBOOK, "firewall", {}, *firewalls.playbook_arguments(), "--skip-tags", "wait"
         )
     selected_work = selection.select_machines_and_roles(inventory, state, inputs, scope, progress)
     if selected_work.machines:
@@ -95,7 +94,7 @@ def run(
             state
         )  # also if the inventory has returned to what the machines have
     counts = {machine.name: config_rollout.change_counts[machine.name] for machine in inventory.machines}
-    return converge.Result(changed=counts, left_out=tuple(skipped_machines))
+    return playbooks.Result(changed=counts, left_out=tuple(skipped_machines))
 
 
 class _Rollout:
@@ -125,7 +124,7 @@ class _Rollout:
         observe: ansible.OnEvent | None = None,
     ) -> None:
         arguments += ("--extra-vars", json.dumps(variables)) if variables else ()
-        result = converge.play(
+        result = playbooks.play(
             self._inventory,
             self._state,
             self._progress,
@@ -164,7 +163,7 @@ class _Rollout:
             arguments = selected.playbook_arguments()
             with ansible.share_connections(self._inventory.machines, self._state) as connections:
                 self.run_playbook(
-                    converge.SITE_PLAYBOOK,
+                    playbooks.SITE_PLAYBOOK,
                     "converge",
                     variables | connections,
                     *arguments,
@@ -211,7 +210,7 @@ class _Rollout:
         rollout.run(
             self._state,
             (wave,),
-            lambda _: self.run_playbook(converge.SITE_PLAYBOOK, "rollout-network", variables, *network),
+            lambda _: self.run_playbook(playbooks.SITE_PLAYBOOK, "rollout-network", variables, *network),
             self._progress,
             "the change of the pod network",
             revert=functools.partial(on_all, calls.revert),
@@ -277,7 +276,7 @@ class _Rollout:
             else:
                 arguments = selected_work.playbook_arguments(wave.machines)
                 self.run_playbook(
-                    converge.SITE_PLAYBOOK, f"rollout-{wave.machines[0]}", variables, *arguments
+                    playbooks.SITE_PLAYBOOK, f"rollout-{wave.machines[0]}", variables, *arguments
                 )
 
         def commit(wave: waves.Wave) -> None:

@@ -15,12 +15,11 @@ import msgspec
 from kubeforge import progress
 from kubeforge.backups import datastore
 from kubeforge.config import software
-from kubeforge.converge import playbooks as converge
+from kubeforge.converge import playbooks
 from kubeforge.inventory import model
 from kubeforge.preflight import facts
 from kubeforge.rollout import config_rollout, rollout, waves
-from kubeforge.software import downloads, packages
-from kubeforge.software import selection as releases
+from kubeforge.software import downloads, packages, selection
 from kubeforge.software.bundle import bundles
 from kubeforge.state import local as states
 
@@ -70,7 +69,7 @@ def plan_etcd_upgrade_steps(
         if (machine_facts := facts_by_machine[machine.name]).has_etcd_data
         and "etcd" in machine_facts.programs
     }
-    get_package = functools.partial(releases.fetch_package, inventory, "etcd", progress=report)
+    get_package = functools.partial(selection.fetch_package, inventory, "etcd", progress=report)
     return tuple(
         Step(version, {name: get_package(version, facts_by_machine[name].arch) for name in names})
         for version, names in etcd_upgrade_path(
@@ -91,7 +90,7 @@ def run(
 
     Raises: errors.ConvergeError, errors.VerifyError. A member that fails returns to its previous version.
     """
-    converge.write_ansible_inventory(inventory, state, bundle_of)
+    playbooks.write_ansible_inventory(inventory, state, bundle_of)
     backup = states.make_dir(state.backups_dir) / f"before-etcd-{steps[-1].version}-{now:%Y%m%d-%H%M%S}.db"
     datastore.save(inventory, state, backup, reporter.step)
     reporter.note(f"Backup from before the etcd upgrade: {backup}")
@@ -118,7 +117,7 @@ def run(
             variables["kubeforge_etcd_entries"] = _SNAPSHOT_COUNT + 2
         arguments = ("--limit", name, "--extra-vars", json.dumps(variables))
         log = f"etcd-{step.version}-{name}" if playbook == PLAYBOOK else f"revert-{name}"
-        converge.play(inventory, state, reporter.step, playbook=playbook, log_name=log, arguments=arguments)
+        playbooks.play(inventory, state, reporter.step, playbook=playbook, log_name=log, arguments=arguments)
 
     for step in steps:
         reporter.note(f"etcd {step.version}: {', '.join(step.members)}")

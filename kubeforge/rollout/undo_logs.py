@@ -9,7 +9,7 @@ import os
 from collections.abc import Callable, Sequence
 
 from kubeforge import errors
-from kubeforge.converge import playbooks as converge
+from kubeforge.converge import playbooks
 from kubeforge.health import functions, service_health
 from kubeforge.inventory import model
 from kubeforge.state import local as states
@@ -36,7 +36,7 @@ def revert_interrupted(
         json.dumps({"kubeforge_rollout": settings}),
     )
     try:
-        converge.play(inventory, state, progress, playbook=REVERT, log_name="revert", arguments=arguments)
+        playbooks.play(inventory, state, progress, playbook=REVERT, log_name="revert", arguments=arguments)
     except errors.ConvergeError as error:  # The change of release may be what repairs it.
         progress("", f"continuing although the revert of an interrupted rollout has failed: {error.message}")
 

@@ -19,8 +19,7 @@ from control_plane.client import rest
 from control_plane.lib.tls import certificates
 from kubeforge import errors, fan_out, waiting
 from kubeforge.inventory import model
-from kubeforge.preflight import inspection as preflight
-from kubeforge.preflight import kubelet_certificates
+from kubeforge.preflight import inspection, kubelet_certificates
 from kubeforge.remote_state import machines
 from kubeforge.ssh import client as ssh
 from kubeforge.ssh import shell
@@ -188,7 +187,7 @@ def renew_kubelet_certificates(
     pending_machines, outputs = inventory.cluster, ("",) * len(inventory.cluster)
     while True:
         all_facts = _run_on_machines(
-            pending_machines, lambda machine: preflight.gather_facts(machine, state.known_hosts)
+            pending_machines, lambda machine: inspection.gather_facts(machine, state.known_hosts)
         )
         pending_renewals = [
             (machine, text)

@@ -25,11 +25,10 @@ from kubeforge.health import (
 )
 from kubeforge.inventory import applied, members, model
 from kubeforge.membership import removal_plan
-from kubeforge.pki import expiry_report
-from kubeforge.pki import issuing as pki
+from kubeforge.pki import expiry_report, issuing
 from kubeforge.providers import provisioning
 from kubeforge.software import end_of_life
-from kubeforge.software.base_tree import locks as base_tree
+from kubeforge.software.base_tree import locks
 from kubeforge.software.bundle import cpython
 from kubeforge.state import journal
 from kubeforge.state import local as states
@@ -204,7 +203,7 @@ def collect_status(inventory: model.Inventory, state: states.ClusterState, now: 
             *copies.warnings,
             *backup_report.warnings,
             *end_of_life.end_of_life_warnings(inventory, versions, now.date()),
-            *base_tree.update_notes(inventory, state, now),
+            *locks.update_notes(inventory, state, now),
             *cpython.update_notes(inventory.settings.software, state, now),
         ),
     )
@@ -341,7 +340,7 @@ async def _ask(api: rest.Client, inventory: model.Inventory, now: datetime.datet
 
 
 def _unencrypted_secrets(inventory: model.Inventory, state: states.ClusterState) -> Iterator[str]:
-    if pki.has_unencrypted_secrets(inventory, state):
+    if issuing.has_unencrypted_secrets(inventory, state):
         yield "Existing Secrets may still be stored unencrypted. Encrypt them with: kubeforge up"
 
 

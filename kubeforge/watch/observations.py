@@ -15,7 +15,7 @@ from kubeforge.inventory import clouds, hybrid, members, model
 from kubeforge.membership import removal_plan
 from kubeforge.progress import SilentReporter
 from kubeforge.providers import provisioning
-from kubeforge.rollout import draining as emptied
+from kubeforge.rollout import draining
 from kubeforge.ssh import client as ssh
 from kubeforge.ssh import masters
 from kubeforge.state import local as states
@@ -45,7 +45,7 @@ def uncordon(state: states.ClusterState, names: tuple[str, ...]) -> bool:
     """Uncordon the nodes of a failed scale-down, and return whether that succeeded."""
 
     try:
-        api_session.run(state, lambda api: emptied.uncordon_nodes(api, names), timeout=_TIMEOUT_SECONDS)
+        api_session.run(state, lambda api: draining.uncordon_nodes(api, names), timeout=_TIMEOUT_SECONDS)
     except api_session.ApiError:
         return False
     return True

@@ -14,8 +14,7 @@ from kubeforge.change.step import Change, Context, Item, Step, pluralize
 from kubeforge.commands import decision, system_packages
 from kubeforge.commands.observation import Observed
 from kubeforge.commands.results import Changed, Machines
-from kubeforge.converge import playbooks as converge
-from kubeforge.converge import selection
+from kubeforge.converge import playbooks, selection
 from kubeforge.inventory import connection, members, model
 from kubeforge.inventory.features import table as features
 from kubeforge.membership import etcd_peers, removal_plan
@@ -107,14 +106,14 @@ def _move(context: Context, seen: Machines, moving: Sequence[str]) -> None:
     stop(moved)
     members.record_moves(state, inventory, moving)
     context.publish(inventory)
-    converge.write_ansible_inventory(inventory, state, {})
+    playbooks.write_ansible_inventory(inventory, state, {})
     if installed:
         firewalls = selection.Selection(
             tuple(machine.name for machine in installed), frozenset({"base_firewall"})
         )
         arguments = (*firewalls.playbook_arguments(), "--skip-tags", "wait")
-        converge.play(
-            inventory, state, step, playbook=converge.SITE_PLAYBOOK, log_name="firewall", arguments=arguments
+        playbooks.play(
+            inventory, state, step, playbook=playbooks.SITE_PLAYBOOK, log_name="firewall", arguments=arguments
         )
     api_servers = [machine for machine in inventory.control_plane if machine in installed]
     peers = _peers(context, seen)

@@ -13,8 +13,7 @@ import paramiko
 
 from kubeforge import resources
 from kubeforge.inventory import model
-from kubeforge.software.base_tree import build, contents
-from kubeforge.software.base_tree import locks as base_trees
+from kubeforge.software.base_tree import build, contents, locks
 from kubeforge.ssh import client as ssh
 from kubeforge.ssh import framing, limits, shell
 
@@ -88,7 +87,7 @@ def _variables(location: str, **more: str | int) -> Template:
 
 
 def ensure(
-    machine: model.Machine, known_hosts: Path, location: str, get_tree: Callable[[], base_trees.Tree]
+    machine: model.Machine, known_hosts: Path, location: str, get_tree: Callable[[], locks.Tree]
 ) -> bool:
     """Send the tree at `location` unless the machine has it whole, and return whether it was sent.
 
@@ -102,7 +101,7 @@ def ensure(
     return True
 
 
-def _send(client: paramiko.SSHClient, machine: model.Machine, tree: base_trees.Tree) -> None:
+def _send(client: paramiko.SSHClient, machine: model.Machine, tree: locks.Tree) -> None:
     unpacker = (tree.directory / build.UNPACKER).read_bytes()
     upload = unpacker + (tree.directory / build.ARCHIVE).read_bytes()
     variables = _variables(
