@@ -105,8 +105,8 @@ def finish(state: states.ClusterState, inventory: model.Inventory) -> None:
 
 def is_applied(state: states.ClusterState, inventory: model.Inventory) -> bool:
     """Return whether `up` has finished with these machines and settings, apart from the add-ons."""
-    old, new = read(state), _describe(inventory)
-    if old is None or not old.is_finished or old.machines != new.machines:
+    old = read(state)
+    if old is None or not old.is_finished or old.machines != (new := _describe(inventory)).machines:
         return False
     return all(_is_in(name, ["addons"]) for name in _differing_keys(old.settings, new.settings))
 

@@ -155,8 +155,6 @@ def run(
     installed_inventory = msgspec.structs.replace(inventory, machines=installed_machines)
     converge.write_ansible_inventory(installed_inventory, state, bundle_of)
     reporter.note(f"Upgrade from {upgrade.source_releases} to {upgrade.to}")
-    if not all(map(can_roll_back_to, upgrade.releases.values())):
-        reporter.note(f"warning: there is no rollback to a release before {OLDEST_ROLLBACK}")
     if revert and upgrade.unchecked:
         _revert_unchecked(state, upgrade, revert, reporter)
     # Once only workers are left, a backup would not be from before the upgrade, but would replace one.

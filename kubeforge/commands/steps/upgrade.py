@@ -28,7 +28,13 @@ class Upgrade(Step[Observed, NewRelease]):
             return None
         drains = observed.inventory.settings.upgrade.drain == "always"  # Otherwise, containers keep running.
         names = [name for wave in pending.waves for name in wave.machines if drains]
+        can_roll_back = all(map(upgrade.can_roll_back_to, pending.releases.values()))
+        warning = (
+            f"there is no rollback to a release before {upgrade.OLDEST_ROLLBACK}, not even for a machine whose "
+            f"upgrade fails; to keep a way back, upgrade to {upgrade.OLDEST_ROLLBACK} first"
+        )
         return NewRelease(
+            warnings=() if can_roll_back else (warning,),
             disruption=Disruption.of_drains(names, "it is upgraded"),
             pending=pending,
             converges=converge.Converge().plan(wanted, observed) is None,
