@@ -29,11 +29,25 @@ def _skip_unused_imports() -> None:
     core_import.import_without_http()
 
 
+def _import_native_protobuf() -> None:
+    """Defers protobuf's implementation in Python, which takes 1 MiB and is imported even if it is unused."""
+    mode = sys.get_lazy_imports()
+    sys.set_lazy_imports_filter(lambda importer, name, fromlist: fromlist == ("python_message",))
+    sys.set_lazy_imports("all")
+    try:
+        importlib.import_module("google.protobuf.internal.builder")
+    finally:
+        sys.set_lazy_imports(mode)
+        sys.set_lazy_imports_filter(None)
+
+
 def _run_component(program: str, package: str) -> Any:
     gc.disable()  # Imports create little garbage, and collecting would take a sixth of their time.
     try:
         if _runs_only_our_code(program):
             _skip_unused_imports()
+            if program in ("kubelet", "node-storage"):
+                _import_native_protobuf()
         module = importlib.import_module(f"control_plane.{package}.__main__")
     except ModuleNotFoundError as error:
         if error.name is None or error.name.partition(".")[0] == "control_plane":

@@ -15,7 +15,8 @@ import msgspec
 
 from control_plane.component_base import disk_reserve, subprocesses
 from control_plane.lib.files import atomic_write
-from control_plane.node.storage import cloning, directories, pausing
+from control_plane.node.storage import directories, pausing
+lazy from control_plane.node.storage import cloning
 
 log = logging.getLogger(__name__)
 

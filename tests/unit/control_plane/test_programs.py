@@ -15,6 +15,7 @@ _SCRIPTS = tomllib.loads((Path(__file__).parents[3] / "pyproject.toml").read_tex
 _WORKER_SERVICES = ("kubelet", "kube-proxy", "kube-network", "node-storage", "cluster-dns")
 _UNUSED = {"prometheus_client.exposition", "wsgiref"}
 _UNUSED_ON_WORKERS = {"cryptography", "html", "http.client", "numpy", "urllib.request"}
+_UNUSED_ON_WORKERS |= {"google.protobuf.internal.python_message", "gzip", "sqlite3"}
 _PLUGIN = """
 from prometheus_client import start_http_server
 print("the plugin has all of prometheus_client")

@@ -19,11 +19,12 @@ from typing import Any, Final, Protocol, cast
 
 import yaml
 
-from control_plane.api import codec, errors, meta, pod_defaults, v1, yaml_merges, yamltext
+from control_plane.api import errors, meta, pod_defaults, v1, yaml_merges, yamltext
 from control_plane.component_base import inotify
 from control_plane.node.kubelet import pod_util
 from control_plane.node.kubelet.pods import static_validation
 from control_plane.node.kubelet.volumes import payload
+lazy from control_plane.api import codec
 
 log = logging.getLogger(__name__)
 

@@ -6,11 +6,11 @@ Source: kubernetes pkg/kubelet/logs/container_log_manager.go.
 import asyncio
 import contextlib
 import glob
-import gzip
 import logging
 import os
 import shutil
 from typing import Final
+lazy import gzip
 
 from control_plane.api import quantity
 from control_plane.lib.clock import Clock
