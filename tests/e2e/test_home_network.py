@@ -47,9 +47,9 @@ systemd-run --remain-after-exit --property=DefaultDependencies=no --property=Con
 _IMPATIENT_UP = """
 import runpy
 from kubeforge import api_session
-from kubeforge.objects import stage
+from kubeforge.objects import builtin_objects
 from kubeforge.health import machine_paths
-machine_paths.DEADLINE = stage.API_DEADLINE = 5.0
+machine_paths.DEADLINE = builtin_objects.API_DEADLINE = 5.0
 api_session.RETRY_SECONDS.update(dict.fromkeys(api_session.RETRY_SECONDS, 5.0))
 runpy.run_module("kubeforge", run_name="__main__")
 """

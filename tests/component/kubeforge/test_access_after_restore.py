@@ -6,12 +6,12 @@ Restarting that server on other data or with other keys stands in for the roles.
 import base64
 import contextlib
 import datetime
-import functools
 import socket
 import sqlite3
 
 import msgspec
 import pytest
+import typer
 import yaml
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
@@ -209,6 +209,7 @@ def test_revocation_during_a_restore_has_to_be_repeated(running, code, tmp_path,
     )
     inventory = model.Inventory(path=tmp_path / "hosts", settings=schema.ClusterSettings(), machines=(local,))
     state = states.ClusterState(tmp_path / "state")
-    revoke = functools.partial(kubeconfig._revoke_user_kubeconfigs, inventory, state, "leaver", NOW)
-    assert error_reporting.report_outcome(revoke) == code
+    app = typer.Typer()
+    app.command("revoke")(lambda: kubeconfig._revoke_user_kubeconfigs(inventory, state, "leaver", NOW))
+    assert error_reporting.run(app, []) == code
     assert ("run this command again" in capsys.readouterr().err) == bool(code)

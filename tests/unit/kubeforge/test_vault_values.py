@@ -9,6 +9,7 @@ import textwrap
 import urllib.parse
 
 import pytest
+import typer
 import yaml
 from rich import table
 from rich.text import Text
@@ -78,10 +79,13 @@ def test_every_decrypted_value_is_hidden(read, tmp_path, source):
 
 
 def test_error_about_a_setting_hides_its_value(read, capsys):
+    app = typer.Typer()
+
+    @app.command()
     def run() -> None:
         read(f"vault_db: {inline(PASSWORD)}", settings='datastore: "{{ vault_db }}"')
 
-    assert error_reporting.report_outcome(run) == errors.ConfigError.exit_code
+    assert error_reporting.run(app, []) == errors.ConfigError.exit_code
     assert_hidden(capsys.readouterr().err)
 
 

@@ -18,9 +18,8 @@ import pytest
 from control_plane.api import meta, protobuf
 from control_plane.client.config import load_kubeconfig
 from control_plane.client.rest import Client
-from control_plane.lib.datastore_files import archive, entries
+from control_plane.lib.datastore_files import archive, entries, snapshot
 from control_plane.lib.datastore_files.keys import Keys
-from control_plane.services.backup import source
 from kubeforge.rotation import credential_renewal
 from tests.component.apiserver.running_server import Launcher, RunningServer
 from tests.component.apiserver.storage.encryption_config import etcd_flags, key_config, write_config
@@ -106,15 +105,15 @@ def test_realistic_data_survives_restart_key_rotation_and_backup(
     print(resource_usage_summary(server))
     server.stop()
 
-    snapshot, backup, pki = tmp_path / "snapshot", tmp_path / "backup.tar", etcd.pki
+    data, backup, pki = tmp_path / "snapshot", tmp_path / "backup.tar", etcd.pki
     with timed_step("back up"):
-        servers = source.Etcd(
-            servers=etcd.endpoints, cafile=pki.cafile, certfile=pki.certfile, keyfile=pki.keyfile
+        source = snapshot.Source(
+            endpoints=etcd.endpoints, ca=pki.cafile, certificate=pki.certfile, key=pki.keyfile
         )
-        source.save("", servers, snapshot)
-        archive.write(backup, archive.Manifest(), snapshot, b"")
+        snapshot.save(source, data)
+        archive.write(backup, archive.Manifest(), data, b"")
     print(f"backup: {backup.stat().st_size >> 20} MiB")
-    snapshot.unlink()
+    data.unlink()
 
     write_config(config, (["secrets"], [{"secretbox": key_config("key2")}]))
     new_key_only = Keys(config.read_text())
