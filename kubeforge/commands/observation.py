@@ -122,11 +122,12 @@ class Observed(msgspec.Struct, kw_only=True):
 
     @property
     def new_names(self) -> list[str]:
-        """The inspected machines on which the cluster is not installed."""
+        """The machines on which the cluster is not installed. An absent member is not among them."""
+        stopped = self.request.absent.intersection(self.recorded)
         return [
             name
             for name, found in self.facts.items()
-            if not ownership.belongs_to_cluster(found, self.fingerprint)
+            if name not in stopped and not ownership.belongs_to_cluster(found, self.fingerprint)
         ]
 
 
@@ -270,11 +271,30 @@ def _observe_machines(
 def _assumed_facts(
     observed: Observed, state: states.ClusterState, inspected: Mapping[str, facts.Facts]
 ) -> dict[str, facts.Facts]:
-    """Take an absent member to be as it last was, and any other absent machine to be empty."""
+    """Take an absent member to be as it last was, and any other absent machine to be empty.
+
+    Facts are cached before a run changes the machines. If the running ones have changed since, then so have
+    the absent ones, of which only the hardware is still known.
+    """
     if not (absent := observed.request.absent):
         return {}
     cached, empty = inspection.read_cached_facts(state), facts.Facts(arch=next(iter(inspected.values())).arch)
+    if any(
+        _installation(cached[name]) != _installation(inspected[name])
+        for name in cached.keys() & inspected.keys()
+    ):
+        cached = {name: _hardware(found) for name, found in cached.items()}
     return {name: cached.get(name, empty) if name in observed.recorded else empty for name in sorted(absent)}
+
+
+def _installation(found: Facts) -> tuple[object, ...]:
+    return found.identity, found.programs, found.flags, found.own_units, found.provides.base_tree
+
+
+def _hardware(found: Facts) -> Facts:
+    return Facts(
+        arch=found.arch, cpus=found.cpus, memory=found.memory, has_nvidia_runtime=found.has_nvidia_runtime
+    )
 
 
 def changes_tunnel(inventory: model.Inventory, found: facts.Facts) -> bool:

@@ -25,6 +25,7 @@ from kubeforge.preflight import inspection as preflight
 from kubeforge.providers import provisioning
 from kubeforge.providers.interface import ProvisionError
 from kubeforge.rollout import os_updates
+from kubeforge.state import identity
 from kubeforge.state import local as states
 from tests.support.steps import run_step
 from tests.unit.kubeforge.inventories import host_group_yaml, write
@@ -252,3 +253,25 @@ def test_summary_counts_the_updated_packages(inventory, tmp_path, monkeypatch, c
     up_command._print_summary(results, context.state, inventory.machines)
     rows = [line.split() for line in capsys.readouterr().out.splitlines() if "192.0.2." in line][:3]
     assert {row[0]: row[-1] for row in rows} == {"cp1": "0", "w1": "3", "w2": "0"}
+
+
+@pytest.mark.parametrize(
+    ("running", "expected"), [("0.6.0", "0.6.0"), ("0.7.0", None)], ids=["unchanged", "upgraded-since"]
+)
+def test_stopped_member_is_not_judged_by_facts_from_before_the_last_change(
+    inventory, tmp_path, running, expected
+):
+    def on(release):
+        installed = identity.Machine(cluster=cluster, role="workers", release=release)
+        return facts.Facts(arch="aarch64", has_nvidia_runtime=True, identity=installed)
+
+    state = states.ClusterState(tmp_path / "state")
+    states.make_dir(state.ansible_dir)
+    cluster = identity.ensure_cluster_identity(state, "c", REQUEST.now)
+    preflight.cache_facts(state, {machine.name: on("0.6.0") for machine in inventory.machines})
+    request = msgspec.structs.replace(REQUEST, absent=frozenset({"w2"}))
+    _, observed = observe(inventory, request=request, fingerprint=identity.cluster_fingerprint(state))
+    assumed = observation._assumed_facts(observed, state, {"cp1": on(running), "w1": on(running)})["w2"]
+    assert (assumed.identity and assumed.identity.release, assumed.has_nvidia_runtime) == (expected, True)
+    observed.facts["w2"] = assumed
+    assert "w2" not in observed.new_names
