@@ -36,7 +36,8 @@ class ApplyObjects(Step[Observed, Objects]):
             items.append(Item("object", f"cannot be compared now: {pending.builtin_failure}"))
         disruption = disruption_of(pending.builtin)
         disruption.changes_nodes |= pending.changes_nodes
-        has_later_removals = request.leaving or decision.membership_of(observed).last
+        membership = decision.membership_of(observed)
+        has_later_removals = membership.last or set(request.leaving) - {it.name for it in membership.first}
         return Objects(
             items=tuple(items),
             disruption=disruption,

@@ -15,6 +15,7 @@ from kubeforge.commands import plan as planning
 from kubeforge.commands.observation import Observed, Request
 from kubeforge.commands.pending_objects import PendingObjects
 from kubeforge.commands.results import Changed
+from kubeforge.commands.steps.objects import Objects
 from kubeforge.consent import Consent, Refusal
 from kubeforge.converge import selection
 from kubeforge.effects.model import Effects
@@ -275,3 +276,9 @@ def test_stopped_member_is_not_judged_by_facts_from_before_the_last_change(
     assert (assumed.identity and assumed.identity.release, assumed.has_nvidia_runtime) == (expected, True)
     observed.facts["w2"] = assumed
     assert "w2" not in observed.new_names
+
+
+@pytest.mark.parametrize(("leaving", "expected"), [(("w2",), True), (("w2", "surplus"), False)])
+def test_shared_certificates_are_revoked_by_the_last_step_that_changes_members(inventory, leaving, expected):
+    plan = decide(inventory, without=["w2"], request=msgspec.structs.replace(REQUEST, leaving=leaving))
+    assert plan.find(Objects).updates_all_machines == expected == ("remove_replaced" not in plan.steps)
