@@ -30,8 +30,8 @@ class Upgrade(Step[Observed, NewRelease]):
         names = [name for wave in pending.waves for name in wave.machines if drains]
         can_roll_back = all(map(upgrade.can_roll_back_to, pending.releases.values()))
         warning = (
-            f"there is no rollback to a release before {upgrade.OLDEST_ROLLBACK}, not even for a machine whose "
-            f"upgrade fails; to keep a way back, upgrade to {upgrade.OLDEST_ROLLBACK} first"
+            f"there is no rollback to a release before {upgrade.OLDEST_ROLLBACK}, not even for a machine "
+            f"whose upgrade fails; to keep a way back, upgrade to {upgrade.OLDEST_ROLLBACK} first"
         )
         return NewRelease(
             warnings=() if can_roll_back else (warning,),
