@@ -66,15 +66,17 @@ def unplanned_steps(output):
     ],
 )
 def test_command_does_what_it_has_planned(harness, monkeypatch, name):
+    report_confirmed_plans(monkeypatch)
     with harness.site(OPERATIONS[name]) as site:
         is_up = site.operation.command.split()[0] == "up"
         shown = plan_as_json(site) if is_up else None
-        report_confirmed_plans(monkeypatch)
         start = len((site.directory / "output").read_text())
         run = site.run(site.operation.command)
         output = (site.directory / "output").read_text()[start:]
         assert run.code == 0, output
-        plans = [json.loads(text) for text in re.findall(r"^\*\*\* plan (.*)", output, re.MULTILINE)]
+        # `volumes resume` continues the plan of the command that was killed.
+        planning = (site.directory / "output").read_text() if "resume" in site.operation.command else output
+        plans = [json.loads(text) for text in re.findall(r"^\*\*\* plan (.*)", planning, re.MULTILINE)]
         assert not unplanned_steps(output), output
         writes = [write.description for write in run.writes]
         named = {
@@ -118,7 +120,9 @@ def test_change_of_an_addon_alone_runs_no_playbook_and_creates_no_test_pods(harn
             assert not [write for write in writes if re.search(r"/pods|/jobs|^\w+ (files|unit)\b", write)], (
                 writes
             )
-        assert "a pod reaches a pod" in run_with_output(site, "up")[1], "without a change, it is a check"
+        assert "nothing else has changed" in site.output()
+        code, output = run_with_output(site, "up")
+        assert code == 0 and "nothing else has changed" not in output, "without a change, `up` is a check"
 
 
 def test_plan_shows_the_other_machines_while_one_does_not_exist(harness, monkeypatch):
@@ -130,6 +134,6 @@ def test_plan_shows_the_other_machines_while_one_does_not_exist(harness, monkeyp
         shown = plan_as_json(site)
         changes = {(change["machine"], change["text"].split(" (")[0]) for change in shown["changes"]}
         assert {("w2", "create the machine"), (None, "join Node w2")} <= changes
-        assert {machine for machine, text in changes if "kubelet.service" in text} == {"cp1", "w1"}, changes
+        assert {machine for machine, text in changes if "Run the kubelet" in text} == {"cp1", "w1"}, changes
         code, output = run_with_output(site, "up")
         assert (code, steps_in(output)) == (0, shown["steps"]), output

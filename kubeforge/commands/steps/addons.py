@@ -20,12 +20,10 @@ class ReconcileAddons(Step[Observed, Change]):
 
     def plan(self, wanted: Inventory, observed: Observed) -> Change | None:
         pending, listed = observed.objects, observed.request.addons
-        has_addons = (
-            observed.request.addons_of(observed.inventory) or pending.may_have_addons or pending.addons
-        )
+        has_addons = observed.request.addons_of(observed.inventory) or pending.may_have_addons
         if not has_addons or self._is_early != network_plugins.needs_addons(observed.inventory.settings):
             return None
-        items = [Item("add-on", f"{name}: {it.action} {it.key}", diff=it.diff) for name, it in pending.addons]
+        items = describe(observed, is_migrated=False)
         if not pending.is_installed:
             items += [Item("add-on", f"install {addon.name}") for addon in listed]
         elif pending.addon_failure and listed:
@@ -40,6 +38,17 @@ class ReconcileAddons(Step[Observed, Change]):
         context.warn(*result.notes, *dns_pods.check(inventory, state, step, waits=has_changes))
         context.results.add(result)
         return f"{'add-ons: ' if self._is_early else ''}{pluralize(len(result.changes), 'object')} changed"
+
+
+def describe(observed: Observed, *, is_migrated: bool) -> list[Item]:
+    """Describe the changes of the add-ons that a migration installs, or else those of the others."""
+    request = observed.request
+    later = {it.name for it in request.addons} - {it.name for it in request.addons_of(observed.inventory)}
+    return [
+        Item("add-on", f"{name}: {change.action} {change.key}", diff=change.diff)
+        for name, change in observed.objects.addons
+        if (name in later) == is_migrated
+    ]
 
 
 def disruption_of(changes: Iterable[tuple[str, server_side_apply.Change]]) -> Disruption:

@@ -14,6 +14,7 @@ from kubeforge.commands import decision, new_machines, observation, refusals
 from kubeforge.commands.observation import Observed
 from kubeforge.commands.pending_objects import PendingObjects
 from kubeforge.commands.results import Machines, Original, Provided, inventory_of, request_of
+from kubeforge.commands.steps import addons
 from kubeforge.destruction import losses
 from kubeforge.effects import assessment
 from kubeforge.effects.model import Disruption, Replacement
@@ -71,6 +72,7 @@ class Preflight(Step[Observed, Findings]):
         return Findings(
             items=(
                 *_migration_items(wanted, observed),
+                *addons.describe(observed, is_migrated=True),
                 *(Item("machine", text) for text in gone),
                 *(Item("risk", text) for text in risks),
             ),
