@@ -5,10 +5,11 @@
 
 import sys
 from collections.abc import Iterable
-from typing import Any
+from typing import Any, cast
 
 import msgspec
 
+from control_plane.api import v1
 from control_plane.api.meta import Object, name_of, namespace_of, uid_of
 from control_plane.scheduler import filters, pod_info
 from control_plane.scheduler.node_table import NodeTable
@@ -133,7 +134,7 @@ def _parse(pod: Object) -> pod_info.PodInfo | None:
     # The replacement gets new ephemeral volumes.
     spec["volumes"] = [volume for volume in spec.get("volumes") or () if "ephemeral" not in volume]
     try:
-        return pod_info.parse(pod | {"spec": spec})
+        return pod_info.parse(cast("v1.Pod", pod | {"spec": spec}))
     except _PARSE_ERRORS:
         return None
 

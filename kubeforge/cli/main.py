@@ -75,7 +75,8 @@ class _CommandsByName(Mapping[str, Any]):
 
 class _Program(help.Commands):
     def __init__(self, **settings: Any) -> None:
-        super().__init__(**settings | {"commands": _CommandsByName()})
+        settings["commands"] = _CommandsByName()
+        super().__init__(**settings)
 
     def list_commands(self, ctx: Any) -> list[str]:
         return list(self.commands)

@@ -34,7 +34,7 @@ def is_outdated(pod: Object, controller: Object | None) -> bool:
     match controllers.workload_of(pod).kind:
         case "StatefulSet":
             field = "currentRevision" if controllers.is_below_partition(pod, controller) else "updateRevision"
-            return labels.get(controllers.REVISION_LABEL) != status.get(field)
+            return bool(labels.get(controllers.REVISION_LABEL) != status.get(field))
         case "DaemonSet":
             newest = meta.annotations_of(controller).get(controllers.TEMPLATE_GENERATION)
             return labels.get(controllers.GENERATION_LABEL) != newest

@@ -79,10 +79,11 @@ def check_yaml_names(content: str, display_name: str) -> None:
     previous: yaml.Token | None = None
     try:
         for token in yaml.scan(content, yaml.SafeLoader):
-            if isinstance(token, yaml.ScalarToken) and token.plain:
+            if isinstance(token, yaml.ScalarToken) and token.plain and token.start_mark and token.end_mark:
                 start = token.start_mark
                 source = content[start.index : token.end_mark.index]
-                is_value = isinstance(previous, yaml.ValueToken) and previous.start_mark.line == start.line
+                colon = previous.start_mark if isinstance(previous, yaml.ValueToken) else None
+                is_value = colon is not None and colon.line == start.line
                 if match := (
                     (not is_value and _IN_YAML_ENTRY.search(source))
                     or (isinstance(previous, yaml.KeyToken) and _IN_YAML_KEY.search(source))

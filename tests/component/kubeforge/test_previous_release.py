@@ -67,7 +67,7 @@ def start_api_server(launcher, state, database):
     return server
 
 
-@pytest.fixture(scope="module", params=[LAST_WITH_SHARED_PROXY, RELEASED[-1]])
+@pytest.fixture(scope="module", params=[RELEASED[-1], LAST_WITH_SHARED_PROXY])
 def old(request, tmp_path_factory):
     """A cluster of the release, with built-in objects, an encrypted Secret and a backup."""
     release = PreviousRelease(tmp_path_factory.mktemp("release"), request.param)
@@ -144,9 +144,8 @@ def test_state_archive_gives_a_new_admin_host_the_same_state(old, tmp_path, suff
     assert {path for machine, path in update_keys(old, state) if machine} <= {"kube-proxy.conf"}
 
 
+@pytest.mark.parametrize("old", [RELEASED[-1]], indirect=True)  # There is no rollback to earlier ones.
 def test_older_release_opens_the_state_again_after_an_upgrade(old, tmp_path):
-    if old.commit != RELEASED[-1]:
-        pytest.skip("there is no rollback to this release")
     state = copy_state(old, tmp_path)
     update_keys(old, state)
     members.record_members(state, old.inventory)
