@@ -45,6 +45,7 @@ nav:
       - distributions.md
       - upstream.md
       - backup.md
+      - restore-namespace.md
       - volume-backups.md
       - watch.md
       - shutdown.md

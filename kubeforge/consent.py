@@ -9,7 +9,15 @@ import msgspec
 from kubeforge import errors
 
 type Permission = Literal[
-    "removals", "risks", "pod_restarts", "continuation", "downtime", "force", "data_loss", "empty_datastore"
+    "removals",
+    "risks",
+    "pod_restarts",
+    "continuation",
+    "downtime",
+    "force",
+    "data_loss",
+    "empty_datastore",
+    "replacement",
 ]
 
 
@@ -28,8 +36,9 @@ class Consent(msgspec.Struct, frozen=True, kw_only=True):
     """Nothing is allowed by default, so a command cannot forget a check.
 
     `continuation` lets a migration restart pods if that was allowed before it was interrupted. `force`
-    also ignores PodDisruptionBudgets. `confirmed` has the subjects of the questions that the user has
-    answered with yes.
+    also ignores PodDisruptionBudgets. `empty_datastore` also lets a volume start without its data, and
+    `replacement` lets a restore overwrite objects and volumes. `confirmed` has the subjects of the questions
+    that the user has answered with yes.
     """
 
     removals: bool = False
@@ -40,6 +49,7 @@ class Consent(msgspec.Struct, frozen=True, kw_only=True):
     force: bool = False
     data_loss: bool = False
     empty_datastore: bool = False
+    replacement: bool = False
     confirmed: frozenset[str] = frozenset()
 
     def lifts(self, refusal: Refusal) -> bool:

@@ -115,7 +115,11 @@ async def apply(
         return Change(action="create", key=key)
     if objects.strip_server_fields(old_obj) == objects.strip_server_fields(new_obj):
         return None
-    diff = objects.redacted_diff(old_obj, new_obj) if dry_run else ""
+    return describe_update(key, old_obj, new_obj, objects.redacted_diff(old_obj, new_obj) if dry_run else "")
+
+
+def describe_update(key: objects.Key, old_obj: Object, new_obj: Object, diff: str = "") -> Change:
+    """Return an update with what it does to pods and PVCs."""
     replaces_pods = key.group == "apps" and _rolled_out_template(old_obj) != _rolled_out_template(new_obj)
     claims = _claims_scaled_away(old_obj, new_obj) if (key.group, key.kind) == ("apps", "StatefulSet") else ()
     return Change(action="update", key=key, diff=diff, replaces_pods=replaces_pods, deleted_claims=claims)

@@ -1,16 +1,20 @@
-"""`kubeforge restore`: restores the cluster from a backup."""
+"""`kubeforge restore`: restores the cluster, or one namespace, from a backup."""
 
 import shlex
 from pathlib import Path
 from typing import Annotated
 
+import msgspec
 import typer
 
 from control_plane.lib.datastore_files import keys as at_rest
 from kubeforge import errors
 from kubeforge.backups import datastore, restore_preparation
-from kubeforge.cli import backup, common, execution, output
+from kubeforge.backups.partial.model import Request
+from kubeforge.cli import backup, common, execution, output, restore_namespace
 from kubeforge.commands import restoration
+from kubeforge.consent import Consent
+from kubeforge.effects import guard
 from kubeforge.volumes import transfer
 
 
@@ -26,12 +30,63 @@ def _read_encryption_keys(file: Path | None) -> at_rest.Keys | None:
 
 
 def restore(
-    file: Annotated[
-        str,
+    arguments: Annotated[
+        list[str] | None,
         typer.Argument(
-            metavar="FILE", help="A file from `kubeforge backup`, or a name from `backup --list`."
+            metavar="[FILE] [KIND/NAME]...",
+            help="A file from `kubeforge backup`, or a name from `backup --list`. With --namespace, the "
+            "default is the newest backup that has it, and KIND/NAME restores only that object.",
+            show_default=False,
         ),
-    ],
+    ] = None,
+    namespace: Annotated[
+        str,
+        typer.Option(
+            "--namespace",
+            "-n",
+            metavar="NAME",
+            help="Restore only this namespace, with its volumes.",
+            show_default=False,
+        ),
+    ] = "",
+    into: Annotated[
+        str,
+        typer.Option(metavar="NAME", help="Restore the namespace under another name.", show_default=False),
+    ] = "",
+    exclude: Annotated[
+        list[str] | None,
+        typer.Option(
+            metavar="KIND[/NAME]", help="Leave these objects of the namespace out.", show_default=False
+        ),
+    ] = None,
+    at: Annotated[
+        str,
+        typer.Option(
+            metavar="TIME", help="Use the volumes' last copies from before this time.", show_default=False
+        ),
+    ] = "",
+    replace: Annotated[
+        bool,
+        typer.Option("--replace", help="Replace the namespace's objects that differ, and its volumes' data."),
+    ] = False,
+    keep_existing: Annotated[
+        bool, typer.Option("--keep-existing", help="Restore only what the namespace lacks.")
+    ] = False,
+    cluster_objects: Annotated[
+        bool,
+        typer.Option(
+            "--cluster-objects", help="Also restore the missing CRDs, classes and ClusterRoles that it uses."
+        ),
+    ] = False,
+    start_empty: Annotated[
+        bool, typer.Option("--start-empty", help="Create the namespace's PVCs even if their data is gone.")
+    ] = False,
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="Only show the plan for the namespace.")] = False,
+    allow_downtime: Annotated[bool, typer.Option(guard.FLAG, help=guard.FLAG_HELP)] = False,
+    force: Annotated[
+        bool, typer.Option("--force", help=f"Ignore PodDisruptionBudgets. This implies {guard.FLAG}.")
+    ] = False,
+    allow_data_loss: common.AllowDataLossOption = False,
     inventory: common.InventoryOption = None,
     yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")] = False,
     keys: Annotated[
@@ -46,10 +101,50 @@ def restore(
         bool, typer.Option("--without-unreadable", help="Omit the encrypted objects that no key can decrypt.")
     ] = False,
 ) -> None:
-    """Restore the cluster from a backup. The API is unavailable for some seconds; pods keep running."""
+    """Restore the cluster, or one namespace, from a backup.
+
+    For the whole cluster, the API is unavailable for some seconds, and pods keep running. For a namespace,
+    the API stays up, and nothing else changes.
+    """
+    given = Consent(
+        replacement=replace,
+        empty_datastore=start_empty,
+        downtime=allow_downtime,
+        force=force,
+        data_loss=allow_data_loss,
+    )
+    file, objects = restore_namespace.split_arguments(arguments or ()) if namespace else ("", ())
+    request = Request(
+        namespace=namespace,
+        target=into or namespace,
+        file=file,
+        names=objects,
+        excluded=tuple(exclude or ()),
+        at=at,
+        keeps_existing=keep_existing,
+        cluster_objects=cluster_objects,
+    )
+    if not namespace and (request != Request(namespace="", target="") or given != Consent() or dry_run):
+        raise errors.UsageError("only --keys, --without-unreadable and --yes work without --namespace")
+    if not namespace and len(arguments or ()) != 1:
+        raise errors.UsageError("name one backup FILE, or a --namespace", hint="see: kubeforge backup --list")
     cluster_inventory, state = common.open_cluster(inventory)
     common.require_converged(cluster_inventory, state)
     custom_keys = _read_encryption_keys(keys)
+    if namespace:
+        request = msgspec.structs.replace(request, without_unreadable=without_unreadable)
+        restore_namespace.run(
+            cluster_inventory,
+            state,
+            request,
+            given,
+            keys=custom_keys,
+            key_file=keys,
+            yes=yes,
+            dry_run=dry_run,
+        )
+        return
+    file = "".join(arguments or ())
     name = cluster_inventory.settings.name
     with (
         backup.open_backup_locally(file, inventory) as local_file,

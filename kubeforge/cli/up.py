@@ -44,7 +44,7 @@ def up(
     ] = False,
     start_empty: Annotated[
         bool,
-        typer.Option("--start-empty", help="If the cluster's datastore is gone, start with an empty one."),
+        typer.Option("--start-empty", help="If the datastore or an add-on's data is gone, start without it."),
     ] = False,
     limit: scope.Limit = None,
     full: scope.Full = False,

@@ -12,6 +12,7 @@ import msgspec
 from kubeforge import api_session, consent, errors
 from kubeforge.addons import sources, webhook_cleanup
 from kubeforge.backups import datastore, lost_datastore
+from kubeforge.backups.partial import lost_addons
 from kubeforge.change.step import Step
 from kubeforge.commands import limited_runs, node_defaults, pending_objects
 from kubeforge.commands.pending_objects import PendingObjects
@@ -97,6 +98,7 @@ class Observed(msgspec.Struct, kw_only=True):
     nodes: frozenset[str] = frozenset()
     is_settled: bool = False
     objects: PendingObjects = msgspec.field(default_factory=PendingObjects)
+    addon_losses: list[lost_addons.Loss] = []
     webhooks: tuple[webhook_cleanup.Webhook, ...] = ()
     has_pushed_images: bool = False
     starts_encrypting: bool = False
@@ -419,6 +421,13 @@ def _observe_objects(observed: Observed, state: states.ClusterState, request: Re
         observed.inventory, state, observed.objects.api_failure
     )
     _observe_protections(observed, state)
+    names = [addon.name for addon in request.addons]
+    if names and not (observed.objects.api_failure or observed.inventory.derived.migration):
+        with consent.collecting(observed.software_refusals):
+            gaps = api_session.run(
+                state, lambda api: lost_addons.find_gaps(api, names), doing="checking add-ons"
+            )
+            observed.addon_losses = lost_addons.find_losses(observed.inventory, state, gaps)
     ports = gateway_ports.read_previous(observed.inventory, state)
     observed.inventory = observed.inventory.derive(previous_gateway_ports=ports)
     observed.webhooks = webhook_cleanup.find_stale_webhooks(request.addons, state)

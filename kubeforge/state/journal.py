@@ -18,6 +18,8 @@ from kubeforge.state import local as states
 
 ADOPTION, MIGRATION, ROTATION = "adoption", "migration", "rotation"
 REMOVAL, RESTORE, ROLLOUT, VOLUMES = "removal", "restore", "rollout", "volumes"
+NAMESPACE = "namespace"
+"""The restore of one namespace."""
 MISSING_VOLUMES = "missing-volumes"
 """The last part of a restore, which outlasts its entry: the volumes that lack files get their copies."""
 UP = "kubeforge up"
@@ -114,7 +116,17 @@ def read(state: states.ClusterState) -> tuple[Entry, ...]:
     has_steps = state.migration_file.exists() or rotation_targets(state)
     return tuple(
         entry
-        for kind in (ADOPTION, MIGRATION, ROTATION, RESTORE, REMOVAL, ROLLOUT, VOLUMES, MISSING_VOLUMES)
+        for kind in (
+            ADOPTION,
+            MIGRATION,
+            ROTATION,
+            RESTORE,
+            REMOVAL,
+            ROLLOUT,
+            VOLUMES,
+            MISSING_VOLUMES,
+            NAMESPACE,
+        )
         for entry in entries(state, kind)
         if not (has_steps and kind == ROLLOUT and entry.command == UP)
     )

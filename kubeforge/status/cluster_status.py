@@ -13,6 +13,7 @@ from kubeforge.addons import dns_policies, report
 from kubeforge.backups import etcd_health
 from kubeforge.backups import health as backup_health
 from kubeforge.backups import record as backups
+from kubeforge.backups.partial import lost_addons
 from kubeforge.effects import stranded_pods
 from kubeforge.health import (
     features,
@@ -54,6 +55,7 @@ class ApiStatus(msgspec.Struct, frozen=True):
     warnings: tuple[str, ...] = ()
     expectations: features.Expectations = features.Expectations()
     volumes: volume_listing.Objects = volume_listing.Objects()
+    addon_gaps: tuple[lost_addons.Gap, ...] = ()
 
 
 class Status(msgspec.Struct, frozen=True, kw_only=True):
@@ -153,6 +155,7 @@ def collect_status(inventory: model.Inventory, state: states.ClusterState, now: 
         problems += api.stranded.problems
         problems += (str(finding) for finding in findings if not finding.is_warning)
         problems += _csi_driver_problems(inventory, api)
+        problems += map(str, lost_addons.find_losses(inventory, state, api.addon_gaps))
     running, down = applied.as_applied(inventory, state), statuses.keys() - reachable_names
     copies = volume_listing.with_copies(running, state, api.volumes, now, down)
     problems += volume_listing.problems(copies.volumes)
@@ -336,6 +339,7 @@ async def _ask(api: rest.Client, inventory: model.Inventory, now: datetime.datet
         warnings=(*await dns_policies.find_warnings(api, inventory), *await failed_pods.find_warnings(api)),
         expectations=await features.read_expectations(api, inventory),
         volumes=await volume_listing.read_objects(api, inventory.settings),
+        addon_gaps=tuple(await lost_addons.find_gaps(api, [item.name for item in inventory.settings.addons])),
     )
 
 

@@ -106,6 +106,18 @@ OPERATIONS = {
         "restore {directory}/backup.tar --yes",
         preparation=("backup {directory}/backup.tar", "damage_settings", "change_workloads"),
     ),
+    "restore-namespace": Operation(
+        "restore {directory}/backup.tar --namespace legacy --yes",
+        preparation=("backup {directory}/backup.tar", "delete_legacy", lambda site: site.settle()),
+    ),
+    "restore-object": Operation(
+        "restore {directory}/backup.tar --namespace shop configmap/settings --replace --yes",
+        preparation=("backup {directory}/backup.tar", "damage_settings"),
+    ),
+    "restore-namespace-into": _with_volumes(
+        "restore {directory}/backup.tar --namespace shop statefulset/ledger --into copy --yes",
+        "backup {directory}/backup.tar --volumes",
+    ),
     "volume-move": _with_volumes(MOVE),
     "volume-restore": _with_volumes("volumes restore shop/rows --yes", "volumes backup", _write_later_rows),
     "volume-restore-into": _with_volumes(

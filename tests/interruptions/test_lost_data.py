@@ -17,7 +17,7 @@ from control_plane.lib.volume_copies import records
 from tests.interruptions import effects, hosting, operations, points, volumes, workloads
 from tests.interruptions.sites import run_with_output
 
-SEEDS = os.environ.get("LOST_DATA_SEEDS", "2 3 4 5").split()
+SEEDS = os.environ.get("LOST_DATA_SEEDS", "2 3 4 5 12").split()
 STEPS = 10
 _KILLS = 0.3
 """The share of the commands that get a point at which they are killed."""
@@ -135,6 +135,15 @@ class Administrator:
             self.run(f"restore {self.random.choice(self._backups)} --yes")
             self.converge()
 
+    def restore_namespace(self):
+        """Replacing the volumes' data has to keep their present files."""
+        if self._backups:
+            flags = self.random.choice(["--replace", "--replace --allow-downtime", "--keep-existing"])
+            command = f"restore {self.random.choice(self._backups)} --namespace shop --yes"
+            if self.run(f"{command} {flags}") != 0:
+                self.run(f"{command} --keep-existing", kills=0)
+            self.converge()
+
     def upgrade_and_roll_back(self):
         self._set(release="1.1.0+bbbbbbbb")
         self.run("up --yes", kills=0)
@@ -150,7 +159,7 @@ class Administrator:
 
     ACTIONS = (
         *(write, back_up, rotate, move, remove, drop_from_inventory, watch_an_outage),
-        *(replace_disk_of_backups, restore, upgrade_and_roll_back),
+        *(replace_disk_of_backups, restore, upgrade_and_roll_back, restore_namespace),
     )
 
     # ---- checks
@@ -222,8 +231,23 @@ def test_no_sequence_of_commands_loses_data(harness, monkeypatch, tmp_path, seed
             for action in Administrator.ACTIONS
             if int(seed) % 3 or action is not Administrator.watch_an_outage
         ]
+        if int(seed) <= 10:  # These sequences find bugs of 0.7.0, which has no such command.
+            actions.remove(Administrator.restore_namespace)
         administrator.converge()
         administrator.back_up(kills=0)
         for action in administrator.random.sample(actions * 2, STEPS):
             administrator.step(action)
         administrator.finish()
+
+
+@pytest.mark.tier3
+def test_restore_of_a_namespace_keeps_the_files_that_it_replaces(harness):
+    with harness.site(operations.OPERATIONS["volume-move"]) as site:
+        administrator, backup = Administrator(site, "1", None), site.directory / "backup.tar"
+        assert administrator.run(f"backup {backup} --volumes", kills=0) == 0
+        volumes.write_files(site.machines["w2"], "later rows")
+        before, command = administrator.stored(), f"restore {backup} --namespace shop --yes"
+        assert administrator.run(command, kills=0) == 3, site.output()
+        assert administrator.run(f"{command} --replace", kills=0) == 0, site.output()
+        rows = site.machines["w2"].read(f"{volumes.DIRECTORY}/{workloads.LEDGER_VOLUMES['rows']}/rows")
+        assert rows.startswith("the first rows") and administrator.stored() > before

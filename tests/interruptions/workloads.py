@@ -144,6 +144,10 @@ async def damage_settings(api: rest.Client) -> None:
     await api.patch(resources.CONFIG_MAPS, "settings", {"data": {"color": "damaged"}}, "shop")
 
 
+async def delete_legacy(api: rest.Client) -> None:
+    await api.delete(resources.NAMESPACES, "legacy")
+
+
 async def change_workloads(api: rest.Client) -> None:
     """Update one Deployment, replace the pods of other workloads, and add a namespace with a Deployment."""
     update = {"spec": {"template": {"spec": {"containers": [{"name": "main", "image": "app:2"}]}}}}

@@ -2,14 +2,18 @@
 
 from collections.abc import Iterable
 
+from kubeforge import errors
 from kubeforge.addons import dns_pods, reconciliation, server_side_apply
 from kubeforge.change.step import Change, Context, Item, Step, pluralize
 from kubeforge.commands.observation import Observed
 from kubeforge.commands.results import Changed, Sources, inventory_of
 from kubeforge.config import network_plugins
+from kubeforge.consent import Refusal
 from kubeforge.effects.model import Disruption, Ref
 from kubeforge.inventory.features import network as network_features
 from kubeforge.inventory.model import Inventory
+
+_RESTORE_HINT = "restore it with: {}; or install it without its data with: kubeforge up --start-empty"
 
 
 class ReconcileAddons(Step[Observed, Change]):
@@ -28,7 +32,19 @@ class ReconcileAddons(Step[Observed, Change]):
             items += [Item("add-on", f"install {addon.name}") for addon in listed]
         elif pending.addon_failure and listed:
             items.append(Item("add-on", f"cannot be compared now: {pending.addon_failure}"))
-        return Change(items=tuple(items), disruption=disruption_of(pending.addons))
+        refusals = [
+            Refusal(
+                errors.ConfigError([loss.text], hint=_RESTORE_HINT.format(loss.command)), "empty_datastore"
+            )
+            for loss in observed.addon_losses
+            if loss.has_data
+        ]
+        return Change(
+            items=tuple(items),
+            disruption=disruption_of((f"the add-on {name}", it) for name, it in pending.addons),
+            refusals=tuple(refusals),
+            warnings=tuple(str(loss) for loss in observed.addon_losses if not loss.has_data),
+        )
 
     def run(self, change: Change, context: Context) -> str:
         inventory, state, step = inventory_of(context), context.state, context.reporter.step
@@ -52,16 +68,17 @@ def describe(observed: Observed, *, is_migrated: bool) -> list[Item]:
 
 
 def disruption_of(changes: Iterable[tuple[str, server_side_apply.Change]]) -> Disruption:
+    """Each change comes with its cause, such as "the add-on web"."""
     disruption = Disruption()
-    for addon, change in changes:
+    for cause, change in changes:
         ref = Ref(change.key.kind, change.key.namespace, change.key.name)
         if change.action == "delete":
-            disruption.deleted[ref] = f"the add-on {addon} removes {ref}"
+            disruption.deleted[ref] = f"{cause} removes {ref}"
         elif change.action in ("create", "update"):
             disruption.reconfigured.add(ref)
         for name in change.deleted_claims:
             claim = Ref("PersistentVolumeClaim", ref.namespace, name)
-            disruption.deleted[claim] = f"the add-on {addon} scales {ref} down"
+            disruption.deleted[claim] = f"{cause} scales {ref} down"
         if change.replaces_pods:
-            disruption.updated[ref] = f"the add-on {addon} changes its pod template"
+            disruption.updated[ref] = f"{cause} changes its pod template"
     return disruption

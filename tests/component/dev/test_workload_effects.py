@@ -180,7 +180,7 @@ def test_addon_that_makes_a_stateful_set_delete_its_pvcs_loses_data(site: Site, 
         return site.call(lambda api: server_side_apply.apply(api, resources.STATEFUL_SETS, obj, **options))
 
     def lost(change):
-        disruption = addon_step.disruption_of([("db", change)])
+        disruption = addon_step.disruption_of([("the add-on db", change)])
         return [
             loss.owner.name for loss in site.effects(**msgspec.structs.asdict(disruption)).data if loss.blocks
         ]
@@ -314,7 +314,9 @@ def test_missing_objects_block_only_workloads_that_are_ready(site: Site) -> None
 
     def change(action: str, kind: str, name: str):
         key = objects.Key("", kind, site.namespace, name)
-        return "shop", server_side_apply.Change(action=action, key=key, replaces_pods=action == "update")
+        return "the add-on shop", server_side_apply.Change(
+            action=action, key=key, replaces_pods=action == "update"
+        )
 
     removal = Disruption()
     deletions = [

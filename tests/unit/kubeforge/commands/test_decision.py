@@ -7,6 +7,7 @@ import msgspec
 import pytest
 
 from kubeforge import consent, errors, progress
+from kubeforge.backups.partial.lost_addons import Loss
 from kubeforge.change.step import Action, Context
 from kubeforge.cli import execution, output
 from kubeforge.cli import up as up_command
@@ -282,3 +283,13 @@ def test_stopped_member_is_not_judged_by_facts_from_before_the_last_change(
 def test_shared_certificates_are_revoked_by_the_last_step_that_changes_members(inventory, leaving, expected):
     plan = decide(inventory, without=["w2"], request=msgspec.structs.replace(REQUEST, leaving=leaving))
     assert plan.find(Objects).updates_all_machines == expected == ("remove_replaced" not in plan.steps)
+
+
+@pytest.mark.parametrize("has_data", [True, False])
+def test_addon_is_installed_without_its_lost_data_only_with_consent(inventory, has_data):
+    loss = Loss("its namespace is gone", "kubeforge restore --namespace shop", has_data)
+    plan = decide(
+        inventory, addon_losses=[loss], objects=PendingObjects(is_installed=True, may_have_addons=True)
+    )
+    assert plan.needs("empty_datastore") == has_data
+    assert loss.command in (plan.refusals[-1].error.hint if has_data else plan.warnings[-1])
