@@ -168,7 +168,9 @@
           - /etc/containerd/certs.d/*/ca.crt
           - /etc/systemd/system/*.service
           - /etc/systemd/system/cluster-backup.timer
+          - /etc/systemd/system/kubeforge-notifier.timer
           - /etc/systemd/system/kubeforge-volume-backup.timer
+          - /etc/systemd/system/kubeforge-volume-proof.timer
           - /etc/systemd/system/kubeforge-volume-store.socket
           - /etc/systemd/system/*.service.d/*.conf
           - /usr/local/bin/crictl

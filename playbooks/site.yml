@@ -203,6 +203,14 @@
       ansible.builtin.import_role: {name: volume_store, rolespec_validate: false}
       when: "'volume-store' in kubeforge_features"
 
+- name: Notifications
+  hosts: notifiers
+  gather_facts: false
+  strategy: free
+  tasks:
+    - name: Notifications about failures
+      ansible.builtin.import_role: {name: notifier, rolespec_validate: false}
+
 - name: Wait
   hosts: all
   gather_facts: false

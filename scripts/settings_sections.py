@@ -98,6 +98,7 @@ SECTIONS = (
         ),
     ),
     Section("Backups", keys=("backup",)),
+    Section("Notifications", keys=("notifications",)),
     Section("Logs", keys=("logs",)),
     Section("Tracing", keys=("tracing",)),
     Section(

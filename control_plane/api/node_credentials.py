@@ -12,6 +12,8 @@ import msgspec
 
 from control_plane.api import meta
 
+RENEWAL_FAILURE = "kubeforge.io/renewal-failure"
+"""The Node annotation that says why the machine's last certificate renewal has failed."""
 NAMESPACE = "kube-system"
 REVOCATIONS_CONFIG_MAP = "kubeforge-revocations"
 MACHINES_CONFIG_MAP = "kubeforge-machines"

@@ -24,10 +24,12 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
     `flags` is keyed by component, and `unsafe_sysctls` by node. `scheduler_config` is None if the scheduler
     cannot run in the copy. `encryption_config` contains keys, so it must not be logged or stored.
     `nodes_keeping_pods` are those whose kubelet does not admit running pods again when it restarts.
+    With `only_serves`, which proves a backup, it ends once the API server has listed all objects.
     """
 
     root_ca: bytes
     adoption: bool = False
+    only_serves: bool = False
     encryption_config: bytes = b""
     flags: dict[str, dict[str, str]] = {}
     scheduler_config: dict[str, Any] | None = {}

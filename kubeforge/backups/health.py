@@ -2,11 +2,12 @@
 
 import datetime
 from collections.abc import Sequence
+from typing import Literal
 
 import msgspec
 
 from control_plane.api import meta
-from control_plane.lib.datastore_files import keys, record, retention
+from control_plane.lib.datastore_files import keys, listing, proofs, record, retention
 from kubeforge import errors
 from kubeforge.backups import key_checks, locations, restore_preparation, scheduled
 from kubeforge.config import backups
@@ -14,6 +15,27 @@ from kubeforge.inventory import applied, members, model
 from kubeforge.software.bundle import release
 from kubeforge.state import encryption_keys
 from kubeforge.state import local as states
+
+
+class ProofStatus(msgspec.Struct, frozen=True, kw_only=True):
+    """The proof of a backup, whose `file` is as `kubeforge restore` accepts it. See `proofs.Proof`."""
+
+    file: str
+    outcome: proofs.Outcome | Literal["pending"] = "pending"
+    time: datetime.datetime | None = None
+    objects: int = 0
+    detail: str = ""
+
+    def __str__(self) -> str:
+        if self.time is None:
+            return f"Not proved yet: {self.file}"
+        subject = f"{self.file} at {record.format_time(self.time)}"
+        if self.outcome == "passed":
+            return f"Proved {subject}: {self.objects} objects" + f"; not covered: {self.detail}" * bool(
+                self.detail
+            )
+        result = "failed" if self.outcome == "failed" else "could not run"
+        return f"The proof of {subject} {result}: {self.detail}"
 
 
 class Report(msgspec.Struct, frozen=True, kw_only=True):
@@ -24,6 +46,7 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
 
     last: record.Record | None = None
     files: tuple[str, ...] = ()
+    proofs: tuple[ProofStatus, ...] = ()
     problems: tuple[str, ...] = ()
     warnings: tuple[str, ...] = ()
     notes: tuple[str, ...] = ()
@@ -112,12 +135,43 @@ def judge(settings: backups.BackupSettings, views: Sequence[scheduled.View], kno
     for failure, machine in sorted(failures, key=lambda pair: pair[0].time):
         last = msgspec.structs.replace(last, failed=record.format_time(failure.time), reason=failure.reason)
         notes.append(f"The backup of {last.failed} on {machine} failed: {failure.reason}")
+    warnings = [f"The backups were not checked on {view.unreachable}" for view in views if view.unreachable]
+    statuses: dict[str, ProofStatus] = {}
+    for found in (view.found for view in views if view.found and view.found.manifest):
+        by_name, summary = _proof_statuses(found), proofs.summarize(found.proofs)
+        statuses |= {status.file: status for status in by_name.values()}
+        newest = by_name[found.file.rpartition("/")[2]]
+        if summary.failed:
+            problems.append(
+                f"{by_name[summary.failed.backup]}. No backup expires until one is proved. "
+                "Fix the cause, and to back up now, run: kubeforge up"
+            )
+        if summary.passed:
+            notes.append(str(by_name[summary.passed.backup]))
+        if newest.outcome in ("pending", "incomplete"):
+            (notes if newest.outcome == "pending" else warnings).append(str(newest))
     return Report(
         last=last if usable or failures else None,
         files=tuple(usable),
+        proofs=tuple(statuses.values()),
         problems=tuple(dict.fromkeys(problems)),
-        warnings=tuple(
-            f"The backups were not checked on {view.unreachable}" for view in views if view.unreachable
-        ),
-        notes=tuple(notes),
+        warnings=tuple(dict.fromkeys(warnings)),
+        notes=tuple(dict.fromkeys(notes)),
     )
+
+
+def _proof_statuses(found: listing.Listing) -> dict[str, ProofStatus]:
+    """Return the status of the newest backup and of each with a proof, by file name."""
+    directory, _, newest = found.file.rpartition("/")
+    statuses = {
+        proof.backup: ProofStatus(
+            file=f"{directory}/{proof.backup}",
+            outcome=proof.outcome,
+            time=proof.time,
+            objects=proof.objects,
+            detail=proof.detail,
+        )
+        for proof in found.proofs
+    }
+    statuses.setdefault(newest, ProofStatus(file=found.file))
+    return statuses

@@ -13,7 +13,7 @@ import msgspec
 
 from control_plane.api import meta
 from control_plane.lib import cron
-from control_plane.lib.datastore_files import listing, record, retention
+from control_plane.lib.datastore_files import listing, proofs, record, retention
 from control_plane.lib.s3 import bucket
 from kubeforge import errors, fan_out
 from kubeforge.config import backups
@@ -139,6 +139,8 @@ def take_due_backups(
     def is_due(view: View) -> bool:
         if (found := view.found) is None:
             return bool(view.unreachable)
+        if found.file in disproved_files:
+            return True
         is_same_setup = found.manifest and found.manifest.setup == found.setup == setup
         return not is_same_setup or bool(find_problem(settings, view.machine, found))
 
@@ -158,6 +160,13 @@ def take_due_backups(
         if settings.schedule and machine.name in current and (limit is None or machine.name in limit)
     ]
     views = read_views(inventory, state, machines)
+    # The proof of a new backup runs in the background, and must not decide this command's result.
+    disproved_files = {
+        found.file
+        for view in views
+        if (found := view.found) and (failed_proof := proofs.summarize(found.proofs).failed)
+        if found.file.endswith(failed_proof.backup)
+    }
     earlier_files = {view.found.file for view in views if view.found}
     # `systemctl start` only waits for a run that has begun, which may have the previous setup.
     for _ in range(2):

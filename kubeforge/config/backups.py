@@ -59,6 +59,8 @@ class BackupSettings(msgspec.Struct, frozen=True, kw_only=True):
     volumes: bool = False
     """Also backs up the [files of local volumes](volume-backups.md), with the same schedule, `keep` and
     target. The first `up` with it needs a passphrase, which also encrypts the shared state."""
+    volume_proof_days: Annotated[int, msgspec.Meta(ge=1, le=365)] = 7
+    """Within how many nights all data of the volumes' copies is [read back](volume-backups.md#proofs)."""
 
     @property
     def machine_target(self) -> str:

@@ -29,6 +29,7 @@ from kubeforge.config.http_proxy import HttpProxySettings
 from kubeforge.config.images import ImageSettings
 from kubeforge.config.logs import LogSettings
 from kubeforge.config.monitoring import MonitoringSettings
+from kubeforge.config.notifications import NotificationSettings
 from kubeforge.config.pki import PkiSettings
 from kubeforge.config.registries import RegistrySettings
 from kubeforge.config.runtimes import ContainerRuntimeSettings, RuntimeSettings
@@ -137,6 +138,8 @@ class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True):
     """The key algorithm and the lifetimes of certificates."""
     backup: backups.BackupSettings = backups.BackupSettings()
     """Scheduled backups. By default, each control-plane machine keeps those of seven nights."""
+    notifications: NotificationSettings = NotificationSettings()
+    """A webhook for failures of backups and certificate renewal."""
     images: ImageSettings = ImageSettings()
     """The images that KubeForge itself uses, and archives to import."""
     logs: LogSettings = LogSettings()

@@ -146,6 +146,7 @@ def volume_backup_variables(inventory: model.Inventory, state: states.ClusterSta
                 for machine in inventory.control_plane
             },
             "schedule": backups.to_cron(inventory.settings.backup.schedule),
+            "proof_days": inventory.settings.backup.volume_proof_days,
             "keys_file": str(volume_keys.keys_path(state)) if has_key else "",
             "sealed_key": str(volume_keys.sealed_path(state)) if has_key else "",
         }

@@ -25,7 +25,7 @@ from kubeforge.config import (
     volume_tools,
 )
 from kubeforge.config import local_machines as sizes
-from kubeforge.converge import backups, clouds, firewall, http_proxy, pod_networks
+from kubeforge.converge import backups, clouds, firewall, http_proxy, notifications, pod_networks
 from kubeforge.inventory import (
     api_listeners,
     connection,
@@ -55,6 +55,7 @@ _FEATURE_GROUPS = {
     "cloud_controllers": "cloud-controller-manager",
     "backups": "backup",
     "volume_backups": "volume-backup",
+    "notifiers": "notifications",
     "node_storage": "node-storage",
     "gateways": "gateway",
     "foreign_network": "third-party-network",
@@ -212,6 +213,7 @@ def cluster_variables(inventory: model.Inventory, state: states.ClusterState) ->
         **cloud_variables(inventory, state),
         **backups.backup_variables(settings, state, store=backups.storage_location(inventory)),
         **backups.volume_backup_variables(inventory, state),
+        **notifications.notifier_variables(inventory),
         **_scheduler_variables(settings, state),
         "kubeforge_component_flags": {name: dict(flags) for name, flags in settings.component_flags.items()},
         **pod_networks.migration_variables(inventory),

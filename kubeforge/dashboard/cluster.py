@@ -333,6 +333,7 @@ class Cluster:
             backup = (
                 backup | {"known": True, "problems": report.problems} | msgspec.to_builtins(report.last or {})
             )
+            backup["proofs"] = msgspec.to_builtins(report.proofs)
         certificates = [*self._certificate_rows, *self._user_credentials]
         return {
             "revision": self.revision,

@@ -80,6 +80,8 @@ FUNCTIONS = {
     "metrics-scraping": Function("metrics can be scraped", unit="metrics-relay"),
     "firewall": Function("the firewall rules are maintained", unit="kubeforge-firewall"),
     "backup-schedule": Function("backups are scheduled", unit="cluster-backup"),
+    "notifications": Function("failures are checked for the webhook", unit="kubeforge-notifier"),
+    "last-notification": Function("the webhook accepts messages", unit="kubeforge-notifier", only_warns=True),
     "last-backup": Function("no scheduled backup has failed", unit="cluster-backup", only_warns=True),
     "volume-backup-schedule": Function("volume backups are scheduled", unit="kubeforge-volume-backup"),
     "volume-store": Function("the control plane accepts volume backups", unit="kubeforge-volume-store"),

@@ -23,7 +23,10 @@ from kubeforge.state import journal
 from kubeforge.state import local as states
 
 PLUGINS, BINARIES = "scheduler.plugins", "upstream.path"
+WEBHOOK = "notifications.webhook_url"
+"""It is a secret, so only its digest is recorded."""
 _ADMIN_HOST_SETTINGS = (
+    WEBHOOK,
     PLUGINS,
     BINARIES,
     "cloud.backend",
@@ -316,6 +319,7 @@ def _digests(inventory: model.Inventory) -> dict[str, str]:
         if file.name in upstream.COMPONENTS and file.is_file()
     )
     contents: dict[str, object] = {PLUGINS: plugins, BINARIES: binaries}
+    contents[WEBHOOK] = settings.notifications.webhook_url
     for machine in inventory.machines:
         contents[f"the variables of {machine.name}"] = {
             name: _plain(value)

@@ -19,6 +19,7 @@ from kubeforge.config import (
     logs,
     network_plugins,
     node_storage,
+    notifications,
     plain_text,
     registries,
     runtimes,
@@ -104,6 +105,8 @@ def _setting_path(*keys: str) -> tuple[str, ...]:
 def _validate_backup(inventory: model.Inventory) -> Problems:
     for name, problem in backups.validate_settings(inventory.settings.backup):
         yield _setting_path("backup", name), problem
+    for name, problem in notifications.validate_settings(inventory.settings.notifications):
+        yield _setting_path("notifications", name), problem
     settings = inventory.settings
     if settings.backup.volumes and not node_storage.is_enabled(settings.node_storage, settings.provider):
         yield (

@@ -18,7 +18,7 @@ _NOT_HOSTS = re.compile(
     r"""
     addons | proxy_config | scheduler\.config | .*\.kubelet  # free-form values, which may name pods
     | (.*\.)?(labels|taints|tags|node_selector)
-    | (.*\.)?(username|password|token|access_key|secret_key|ca)  # never printed
+    | (.*\.)?(username|password|token|access_key|secret_key|ca|webhook_url)  # never printed
     | api\.extra_sans | dns\.address | http_proxy\.no_proxy  # These often name Services on purpose.
     | gateway\.(trusted_proxies|proxy_protocol_sources|shared_hosts)  # clients, which may be pods
     | metal_load_balancer  # Validation covers the pools.

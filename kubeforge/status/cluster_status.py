@@ -398,6 +398,7 @@ def status_document(status: Status) -> dict[str, Any]:
         "users": [{"name": credential.user, "expires": credential.expires} for credential in api.credentials],
         "last_backup": status.backups.last or api.backup,
         "backups": status.backups.files,
+        "backup_proofs": status.backups.proofs,
         "volume_backups": status.volumes,
         "unfinished": [
             {

@@ -15,7 +15,9 @@ import msgspec
 MASK = "REDACTED"
 #: Names that are withheld whatever their values look like.
 SECRET_KEY = re.compile(
-    r"pass(word|phrase|wd)?$|secret|token$|access.key|api.?key|key.?data|credential|auth$|headers?$", re.I
+    r"pass(word|phrase|wd)?$|secret|token$|access.key|api.?key|key.?data|credential|auth$|headers?$"
+    r"|webhook_url",
+    re.I,
 )
 #: The text fields of the inventory's settings that are safe. For a mapping, that covers its values.
 _SAFE_SETTINGS = frozenset(

@@ -24,6 +24,7 @@ class Holdings(msgspec.Struct, frozen=True, kw_only=True):
 
     newest: dict[str, records.Copy] = {}
     unusable: dict[str, str] = {}
+    proofs: dict[str, records.Proof] = {}
     failures: tuple[str, ...] = ()
     is_unknown: bool = False
 
@@ -42,13 +43,20 @@ def read(
         return Holdings()
     replies, failures = agents.ask_stores(messages.ListCopies(newest_of=hints), down)
     newest, unusable = dict[str, records.Copy](), dict[str, str]()
+    proofs: dict[str, records.Proof] = {}
     for reply in replies.values():
         locked = {volume: _MISSING_KEY for key in reply.missing_keys for volume in key.volumes}
         unusable |= reply.unusable | locked
         for copy in (copy for copy in reply.copies if copy.volume not in locked):
             newest[copy.volume] = max(copy, newest.get(copy.volume, copy), key=lambda each: each.time)
+        for volume, proof in reply.proofs.items():
+            # One machine's good copies must not hide another's damaged ones.
+            proofs[volume] = max(
+                proof, proofs.get(volume, proof), key=lambda each: (bool(each.failure), each.time)
+            )
     return Holdings(
         newest=newest,
+        proofs=proofs,
         unusable={volume: reason for volume, reason in unusable.items() if volume not in newest},
         failures=tuple(error.message for error in failures.values()),
         is_unknown=not replies,

@@ -43,6 +43,8 @@ class Volume(msgspec.Struct, frozen=True, kw_only=True):
     backup: str
     last_copy: LastCopy | None
     problem: str
+    proved: datetime.datetime | None = None
+    """When its copies passed their last proof."""
 
     @property
     def title(self) -> str:
@@ -116,6 +118,7 @@ def describe(
         pvc = pvc_by_uid.get((spec.get("claimRef") or {}).get("uid", ""))
         is_backed_up = settings.backup.volumes and not records.is_being_deleted(pv)
         mode = records.policy_of(pvc).mode if is_backed_up else "off"
+        proof = held.proofs.get(meta.name_of(pv))
         volumes.append(
             Volume(
                 pvc=str(claim) if claim.name else "",
@@ -127,6 +130,7 @@ def describe(
                 backup=mode,
                 last_copy=summarize(copy) if copy else None,
                 problem="" if mode == "off" else _problem(pv, held, overdue_before, now),
+                proved=proof.time if proof and not proof.failure else None,
             )
         )
     return sorted(volumes, key=lambda volume: (volume.pvc, volume.name))
@@ -142,6 +146,8 @@ def _problem(
     pv: meta.Object, held: holdings.Holdings, overdue_before: datetime.datetime, now: datetime.datetime
 ) -> str:
     name, announced = meta.name_of(pv), records.last_copy_of(pv)
+    if (proof := held.proofs.get(name)) and proof.failure:
+        return f"failed its proof at {format_time(proof.time)}: {proof.failure}"
     if failure := records.failure_of(pv):
         return f"failed at {format_time(failure.time)}: {failure.reason}"
     if held.is_unknown:
@@ -180,7 +186,9 @@ def last_copy_lines(volumes: Sequence[Volume], settings: backups.BackupSettings)
     yield from _naming("No copy, and opted out", [volume for volume in uncopied if volume.backup == "off"])
     copied = [(volume.last_copy, volume) for volume in volumes if volume.last_copy and volume.backup != "off"]
     for copy, volume in sorted(copied, key=lambda pair: pair[0].time)[:_MAX_LINES]:
-        yield f"Last copy of {volume.title}: {copy}"
+        yield f"Last copy of {volume.title}: {copy}" + (
+            f"; proved {format_time(volume.proved)}" if volume.proved else ""
+        )
     if copied[_MAX_LINES:]:
         yield f"For the other {len(copied) - _MAX_LINES} volumes, see: kubeforge volumes list"
 

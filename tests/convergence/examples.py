@@ -257,6 +257,8 @@ EXEMPT = {
     "backup.target": "Backups stay in every directory that has been the target.",
     "backup.s3.": "`up` needs a passphrase and a server for it; tests/e2e/test_backup.py has both.",
     "backup.volumes": "It needs a passphrase and a mirror; `make test-volumes` turns it on and off.",
+    "backup.volume_proof_days": "It needs backup.volumes.",
+    "notifications.": "It needs a receiver, which tests/component/cluster_backup has.",
     "volume_tools": "Its packages stay on purpose, because mounted volumes may need them.",
     "pki.algorithm": "It applies only to new keys, and existing ones stay on purpose.",
     "pki.ca_lifetime": "It applies only to new CAs, and existing ones stay on purpose.",

@@ -61,7 +61,7 @@ DATA = (
 COMMANDS = {
     "enabled units": "ls /etc/systemd/system/*.wants | grep '[a-z]$'",
     "units": "systemctl list-units --plain --no-legend --type=service,timer --state=active,activating,failed"
-    " | awk '{print $1, $3}' | grep -Ev '^(user|ssh@|systemd-|dbus|kubeforge-renewal)'",
+    " | awk '{print $1, $3}' | grep -Ev '^(user|ssh@|systemd-|dbus|kubeforge-(renewal|backup-proof))'",
     "listeners": "ss -Hlntup | grep -v '\"containerd\"' | awk '{print $1, $5, $7}' | cut -d, -f1",
     "links": "ip -o link | grep -v ': veth' | sed -E 's/^[0-9]+: ([^:@]+).* (mtu [0-9]+).*/\\1 \\2/'",
     "addresses": "ip -o address show scope global | awk '{print $2, $4}'",

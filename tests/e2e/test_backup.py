@@ -126,6 +126,13 @@ def test_s3_backup_restores_applications_into_new_cluster_with_new_keys(
     single_node_cluster.on("node1", "systemctl start cluster-backup")  # as its timer does
     _, saved = single_node_cluster.kubeforge("backup", "--list").stdout.split()  # `up` took the first.
     assert f"by node1, {saved}" in single_node_cluster.kubeforge("status").stdout
+    proved = eventually(
+        lambda: json.loads(single_node_cluster.kubeforge("status", "-o", "json").stdout)["backup_proofs"][-1],
+        lambda proof: proof["outcome"] != "pending",
+        what="the proof of the backup",
+        seconds=120,
+    )
+    assert (proved["file"], proved["outcome"]) == (saved, "passed") and proved["objects"] > 100, proved
     credentials_path = "/etc/kubernetes/pki/backup-store.json"
     assert single_node_cluster.on("node1", f"stat -c %a:%U {credentials_path}").strip() == "600:root"
     checked = single_node_cluster.kubeforge("backup", "--verify", saved).stdout

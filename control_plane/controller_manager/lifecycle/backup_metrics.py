@@ -8,13 +8,23 @@ from control_plane.api import meta, v1
 from control_plane.api.resources import CONFIG_MAPS, PERSISTENT_VOLUMES
 from control_plane.client.informer import Informer
 from control_plane.controller_manager.context import ControllerContext
-from control_plane.lib.datastore_files import record
+from control_plane.lib.datastore_files import proofs, record
 from control_plane.lib.volume_copies import records
 
 SUCCESS = Gauge("kubeforge_backup_last_success_timestamp_seconds", "Time of the cluster's last backup.")
 FAILURE = Gauge(
     "kubeforge_backup_last_failure_timestamp_seconds",
     "Time at which the last scheduled backup failed, or 0 if one has succeeded since.",
+)
+PROOF_SUCCESS = Gauge(
+    "kubeforge_backup_last_proof_timestamp_seconds",
+    "Time at which a scheduled backup last passed its proof. The machine is empty for object storage.",
+    ("machine",),
+)
+PROOF_FAILURE = Gauge(
+    "kubeforge_backup_last_proof_failure_timestamp_seconds",
+    "Time at which a scheduled backup failed its proof, or 0 if one has passed since.",
+    ("machine",),
 )
 _VOLUME_LABELS = ("namespace", "persistentvolumeclaim", "persistentvolume")
 VOLUME_SUCCESS = Gauge(
@@ -25,6 +35,16 @@ VOLUME_SUCCESS = Gauge(
 VOLUME_FAILURE = Gauge(
     "kubeforge_volume_backup_last_failure_timestamp_seconds",
     "Time at which a local volume's last backup failed, or 0 if one has succeeded since.",
+    _VOLUME_LABELS,
+)
+VOLUME_PROOF_SUCCESS = Gauge(
+    "kubeforge_volume_backup_last_proof_timestamp_seconds",
+    "Time at which a local volume's copies passed their last proof, or 0 if it has failed.",
+    _VOLUME_LABELS,
+)
+VOLUME_PROOF_FAILURE = Gauge(
+    "kubeforge_volume_backup_last_proof_failure_timestamp_seconds",
+    "Time at which a local volume's copies failed their last proof, or 0 if it has passed.",
     _VOLUME_LABELS,
 )
 
@@ -48,7 +68,7 @@ class BackupMetrics:
     @staticmethod
     def update_volume_gauges(old: meta.Object | None, new: meta.Object | None) -> None:
         if old and records.node_of(old):
-            for gauge in (VOLUME_SUCCESS, VOLUME_FAILURE):
+            for gauge in (VOLUME_SUCCESS, VOLUME_FAILURE, VOLUME_PROOF_SUCCESS, VOLUME_PROOF_FAILURE):
                 with contextlib.suppress(KeyError):
                     gauge.remove(*_volume_labels(old))
         if new and records.node_of(new):
@@ -56,6 +76,10 @@ class BackupMetrics:
             if copy or failure:
                 VOLUME_SUCCESS.labels(*_volume_labels(new)).set(copy.time.timestamp() if copy else 0)
                 VOLUME_FAILURE.labels(*_volume_labels(new)).set(failure.time.timestamp() if failure else 0)
+            if proof := records.proof_of(new):
+                seconds = proof.time.timestamp()
+                VOLUME_PROOF_SUCCESS.labels(*_volume_labels(new)).set(0 if proof.failure else seconds)
+                VOLUME_PROOF_FAILURE.labels(*_volume_labels(new)).set(seconds if proof.failure else 0)
 
     @staticmethod
     def update_gauges(config_map: v1.ConfigMap) -> None:
@@ -63,6 +87,11 @@ class BackupMetrics:
         if status is not None:
             SUCCESS.set(record.to_unix_seconds(status.time))
             FAILURE.set(record.to_unix_seconds(status.failed))
+        PROOF_SUCCESS.clear()
+        PROOF_FAILURE.clear()
+        for machine, summary in proofs.read_summaries(config_map.get("data") or {}).items():
+            PROOF_SUCCESS.labels(machine).set(summary.passed.time.timestamp() if summary.passed else 0)
+            PROOF_FAILURE.labels(machine).set(summary.failed.time.timestamp() if summary.failed else 0)
 
     async def run(self) -> None:
         """Waits for the initial sync. The informer's handlers do all further work."""

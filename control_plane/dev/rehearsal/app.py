@@ -14,7 +14,8 @@ from typing import Final, NoReturn, cast
 
 import msgspec
 
-from control_plane.api import scheme, v1
+from control_plane.api import errors, scheme, v1
+from control_plane.api.resources import GroupVersionResource
 from control_plane.apiserver.storage.encryption import transformer
 from control_plane.apiserver.storage.interface import Entry
 from control_plane.client.informer import SharedInformerFactory
@@ -27,6 +28,7 @@ _CLOCK_STEPS: Final = (0, 2, 20, 20, 20, 20)
 """Seconds. The longest delay is that of the pod garbage collector, which acts after a minute."""
 _PROGRESS_SECONDS: Final = 5.0
 _STARTUP_SECONDS: Final = 120.0
+_PAGE_SIZE: Final = 500
 _NEEDED_BY_CONTROLLERS: Final = frozenset(
     {
         *(
@@ -89,6 +91,11 @@ class _Rehearsal:
             await api.serving_event.wait()
             old_entries = self._stored_entries()
             await self._report_unserved_objects(old_entries)
+            if self._request.only_serves:
+                await self._list_everything()
+                served = len(old_entries.keys() & self._snapshot_contents.loaded_keys)
+                report = protocol.Report(objects=served, pods=0, findings=self._findings.to_tuple())
+                _send_and_exit(protocol.Message(report=report))
             try:
                 await asyncio.wait_for(api.post_start_hooks.all_finished_event.wait(), _STARTUP_SECONDS)
             except TimeoutError:
@@ -134,6 +141,22 @@ class _Rehearsal:
             stored_value, _ = await self._cluster_copy.backend.get(key)
             if stored_value is not None:
                 await self._cluster_copy.backend.delete(key, stored_value.revision)
+
+    async def _list_everything(self) -> None:
+        """Requests all objects as a client would. At a low priority, a timeout would prove nothing."""
+        await self._cluster_copy.api_server.post_start_hooks.all_finished_event.wait()
+        client = self._cluster_copy.admin_client()
+        for item in self._stored_resources():
+            resource = GroupVersionResource(
+                item.group, item.version, item.resource, item.kind, item.namespaced
+            )
+            try:
+                page = await client.list(resource, limit=_PAGE_SIZE)
+                while page.continue_token:
+                    page = await client.list(resource, limit=_PAGE_SIZE, continue_token=page.continue_token)
+            except errors.StatusError as error:
+                severity: protocol.Severity = "destructive" if error.code == 500 else "not-rehearsed"
+                self._findings.add(severity, "resources that cannot be listed", item.group_resource)
 
     def _report_external_servers(self) -> None:
         """Reports the objects whose effect depends on a server that the copy cannot reach."""

@@ -39,6 +39,8 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
 
     A scheduled backup also names its ``machine``, and the ``setup`` of ``listing.SETUP_FILE``. Its
     ``samples`` have an encrypted entry for each key, and so show quickly whether it can be decrypted.
+    ``objects`` counts the datastore's keys, and ``keys_sha256`` covers the encrypted keys. Release 0.7
+    wrote neither.
     """
 
     format: int = FORMAT
@@ -50,6 +52,8 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
     machine: str = ""
     setup: str = ""
     samples: dict[str, bytes] = {}
+    objects: int | None = None
+    keys_sha256: str = ""
 
 
 class Backup(msgspec.Struct, frozen=True):
@@ -165,6 +169,7 @@ def write(target: Path, manifest: Manifest, data: Path, keys: bytes) -> None:
     """Atomically writes a backup of a datastore file that only its owner can read."""
     with data.open("rb") as file:
         manifest = msgspec.structs.replace(manifest, store=entries.datastore_kind(data), sha256=_sha256(file))
+    manifest = msgspec.structs.replace(manifest, keys_sha256=hashlib.sha256(keys).hexdigest() if keys else "")
     partial_path = target.with_name(f".{target.name}.partial")
     try:
         partial_path.unlink(missing_ok=True)

@@ -6,6 +6,7 @@ from typing import Final
 import msgspec
 
 from control_plane.lib.datastore_files import archive
+from control_plane.lib.datastore_files.proofs import Proof
 
 SETUP_FILE: Final = "setup"
 """In the state directory. It has the installer's digest of the control-plane machines, keys and target."""
@@ -25,7 +26,8 @@ class Listing(msgspec.Struct, frozen=True, kw_only=True):
     """The newest backup that a machine finds in the target at ``time``.
 
     ``file`` is empty if there is none, and ``error`` says why the target cannot be read. ``damage`` says why
-    the file has no ``manifest``. ``failure`` is that of this machine's last run.
+    the file has no ``manifest``. ``failure`` is that of this machine's last run. ``proofs`` are those of
+    all backups in the target, oldest first.
     """
 
     time: datetime.datetime
@@ -35,3 +37,4 @@ class Listing(msgspec.Struct, frozen=True, kw_only=True):
     damage: str = ""
     error: str = ""
     failure: Failure | None = None
+    proofs: tuple[Proof, ...] = ()

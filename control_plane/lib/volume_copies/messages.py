@@ -15,6 +15,7 @@ from control_plane.lib.volume_copies.records import (
     Count,
     Name,
     Policy,
+    Proof,
     SnapshotId,
     Text,
     VolumeName,
@@ -45,10 +46,14 @@ class Job(msgspec.Struct, frozen=True):
 
 
 class Repository(msgspec.Struct, frozen=True):
-    """An opened repository. ``copies`` are its copies, the oldest first."""
+    """An opened repository. ``copies`` are its copies, the oldest first.
+
+    If it ``is_damaged``, the next copy must not build on them.
+    """
 
     password: str
     copies: list[Copy]
+    is_damaged: bool = False
 
 
 class Report(msgspec.Struct, frozen=True, kw_only=True):
@@ -221,6 +226,7 @@ class Reply(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     missing_keys: tuple[MissingKey, ...] = ()
     unusable: dict[VolumeName, Text] = {}
     receivers: dict[VolumeName, tuple[Name, ...]] = {}
+    proofs: dict[VolumeName, Proof] = {}
     files: dict[FileName, File] = {}
     contents: tuple[bytes, ...] = ()
     volumes: tuple[VolumeName, ...] = ()

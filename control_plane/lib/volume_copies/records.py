@@ -17,6 +17,8 @@ MAX_PAUSE_SECONDS: Final = 600
 LAST_COPY: Final = f"{DRIVER}/last-copy"
 FAILURE: Final = f"{DRIVER}/backup-failure"
 """The PersistentVolume annotations with a ``Copy`` and a ``Failure``. A good copy removes the latter."""
+PROOF: Final = f"{DRIVER}/backup-proof"
+"""The PersistentVolume annotation with a ``Proof``."""
 MAX_TEXT: Final = 1000
 VOLUME_PATTERN: Final = r"pvc-[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}"
 
@@ -72,6 +74,22 @@ class Copy(msgspec.Struct, frozen=True, kw_only=True):
 class Failure(msgspec.Struct, frozen=True, kw_only=True):
     time: Time
     reason: Text
+
+    def __post_init__(self) -> None:
+        _require_plausible(self.time)
+
+
+class Proof(msgspec.Struct, frozen=True, kw_only=True):
+    """The last reading of a volume's copies that has reached a verdict. It has passed without a ``failure``.
+
+    ``unrepaired`` files are damaged, and restic's index may still list them.
+    """
+
+    time: Time
+    machine: str = ""
+    failure: Text = ""
+    next_share: int = 0
+    unrepaired: tuple[str, ...] = ()
 
     def __post_init__(self) -> None:
         _require_plausible(self.time)
@@ -153,6 +171,10 @@ def last_copy_of(pv: meta.Object) -> Copy | None:
 
 def failure_of(pv: meta.Object) -> Failure | None:
     return _decode_annotation(pv, FAILURE, Failure)
+
+
+def proof_of(pv: meta.Object) -> Proof | None:
+    return _decode_annotation(pv, PROOF, Proof)
 
 
 def _decode_annotation[RecordT](pv: meta.Object, key: str, record_type: type[RecordT]) -> RecordT | None:

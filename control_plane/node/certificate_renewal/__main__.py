@@ -11,9 +11,12 @@ import subprocess
 import sys
 from pathlib import Path
 
+from cryptography import x509
+
 from control_plane import GIT_VERSION
+from control_plane.api import meta, node_credentials
 from control_plane.api.errors import StatusError
-from control_plane.api.resources import NAMESPACES
+from control_plane.api.resources import NAMESPACES, NODES
 from control_plane.client.config import ConfigError, load_kubeconfig
 from control_plane.client.leaderelection import LeaderElectionConfig, LeaderElector, LostLeadership
 from control_plane.client.rest import Client, Unavailable
@@ -35,6 +38,7 @@ _LEASE = LeaderElectionConfig(
 )
 _RESTART_LOCK_TIMEOUT = 900.0
 """Seconds to wait for other machines to finish restarting. After that, renewal proceeds anyway."""
+_REPORT_TIMEOUT = 5.0
 _API_TIMEOUT = 30.0
 """Seconds after which an unresponsive API is considered down, so that a restart does no harm."""
 
@@ -106,6 +110,26 @@ async def _renew_and_restart(tree: Path, renew_before: datetime.timedelta) -> No
         await _restart_outdated_services(tree)
 
 
+async def report_outcome(tree: Path, failure: str) -> None:
+    """Keeps the failure on this machine's Node, where the control plane's notifier finds it."""
+    try:
+        config = load_kubeconfig(str(tree / "kubelet.conf"))
+        subject = x509.load_pem_x509_certificate(config.identity_pem()).subject
+        name = str(subject.get_attributes_for_oid(x509.NameOID.COMMON_NAME)[0].value).removeprefix(
+            "system:node:"
+        )
+        async with (
+            Client(config, f"kubeforge-renewal/{GIT_VERSION}") as client,
+            asyncio.timeout(_REPORT_TIMEOUT),
+        ):
+            annotations = meta.annotations_of(await client.get(NODES, name))
+            if annotations.get(node_credentials.RENEWAL_FAILURE, "") != failure:
+                patch = {"metadata": {"annotations": {node_credentials.RENEWAL_FAILURE: failure or None}}}
+                await client.patch(NODES, name, patch)
+    except (ConfigError, StatusError, Unavailable, OSError, ValueError) as error:
+        log.debug("cannot record the outcome on the Node: %s", error)
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(
         prog="kubeforge-renewal", description="renew this machine's certificates"
@@ -134,8 +158,11 @@ def main() -> int:
         ValueError,
         subprocess.CalledProcessError,
     ) as error:
-        print(f"Error: {str(error) or 'the control plane did not sign the request in time'}", file=sys.stderr)
+        reason = str(error) or "the control plane did not sign the request in time"
+        asyncio.run(report_outcome(arguments.tree, reason[:1000]))
+        print(f"Error: {reason}", file=sys.stderr)
         return 1
+    asyncio.run(report_outcome(arguments.tree, ""))
     return 0
 
 

@@ -1,4 +1,4 @@
-"""Entry point of cluster-backup, which performs one scheduled run as root, or describes the target."""
+"""Entry point of cluster-backup, which takes or proves one backup as root, or describes the target."""
 
 import asyncio
 import datetime
@@ -12,8 +12,10 @@ from control_plane.client.config import ConfigError, load_kubeconfig
 from control_plane.client.rest import Client
 from control_plane.component_base import logs
 from control_plane.component_base.flags import Flag, FlagSet, UsageError, Values
+from control_plane.lib import backup_target
 from control_plane.lib.datastore_files import snapshot
 from control_plane.services.backup import inspection, run
+lazy from control_plane.services.backup import proof
 
 FLAG_SET = FlagSet(
     "cluster-backup",
@@ -28,6 +30,15 @@ FLAG_SET = FlagSet(
         Flag("keep", "int", 7, "number of backups to keep"),
         Flag("sealed-keys", "string", "", "file with the passphrase-protected encryption keys of Secrets"),
         Flag("list", "bool", False, "describe the newest backup in the target as JSON, and take none"),
+        Flag("prove", "bool", False, "prove the newest backup in the target, and take none"),
+        Flag("proof-unit", "string", "", "the systemd unit to start after a backup"),
+        Flag(
+            "encryption-provider-config",
+            "string",
+            "/etc/kubernetes/pki/encryption.yaml",
+            "the keys with which a proof decrypts",
+        ),
+        Flag("service-cluster-ip-range", "string", "", "the Service CIDRs for a proof's API server"),
         Flag("state-directory", "string", "", "directory for the installer's requests and the last failure"),
         Flag("datastore-timeout", "duration", 0.0, "how long to wait for a datastore that is unavailable"),
         Flag("datastore", "string", "", "the SQLite datastore, as sqlite:///path"),
@@ -56,6 +67,7 @@ def settings_from_flags(values: Values) -> run.Settings:
         keys=Path(values.get_string("sealed-keys")),
         state_directory=Path(directory) if (directory := values.get_string("state-directory")) else None,
         datastore_timeout=values.get_duration_seconds("datastore-timeout"),
+        proof_unit=values.get_string("proof-unit"),
         source=snapshot.Source(
             sqlite=values.get_string("datastore").removeprefix("sqlite://"),
             endpoints=values.get_string_list("etcd-servers"),
@@ -72,7 +84,24 @@ async def _run_backup(values: Values) -> bool:
     except ConfigError as error:
         raise UsageError(str(error)) from error
     async with Client(config, user_agent=run.LEASE) as client:
+        if values.get_bool("prove"):
+            return await _prove(client, values)
         return await run.run(client, settings_from_flags(values), datetime.datetime.now(datetime.UTC))
+
+
+async def _prove(client: Client, values: Values) -> bool:
+    """Returns False if the last verdict is a failure."""
+    settings = proof.Settings(
+        settings_from_flags(values),
+        Path(values.get_string("encryption-provider-config")),
+        values.get_string("service-cluster-ip-range"),
+    )
+    try:
+        results = await asyncio.to_thread(proof.prove_newest, settings)
+    except backup_target.FAILURES as error:
+        raise UsageError(f"the proof cannot use the backup target: {error}") from error
+    await proof.publish(client, settings.backups, results)
+    return not (results and results[-1].outcome == "failed")
 
 
 def describe_target(settings: run.Settings) -> str:

@@ -8,7 +8,7 @@ from pathlib import Path
 import msgspec
 
 from control_plane.lib import backup_target
-from control_plane.lib.datastore_files import archive, entries, listing, retention
+from control_plane.lib.datastore_files import archive, entries, listing, proofs, retention
 
 
 def read_setup(state_directory: Path) -> str:
@@ -25,6 +25,18 @@ def _read_failure(state_directory: Path) -> listing.Failure | None:
         )
     except FileNotFoundError, msgspec.DecodeError:
         return None
+
+
+def read_proofs(target: backup_target.Target, cluster: str) -> list[proofs.Proof]:
+    """Raises: backup_target.FAILURES."""
+    try:
+        return msgspec.json.decode(
+            backup_target.read(target, proofs.file_name(cluster)), type=list[proofs.Proof]
+        )
+    except FileNotFoundError, msgspec.DecodeError:
+        return []
+    except http.client.HTTPException as error:
+        raise OSError(f"{target.location(proofs.file_name(cluster))}: {error!r}") from error
 
 
 def newest_backup(target: backup_target.Target, cluster: str, now: datetime.datetime) -> str:
@@ -68,6 +80,7 @@ def describe_target(
         # The clock of the machine that wrote it may be a little ahead.
         if name := newest_backup(target, cluster, now + retention.SAME_RUN):
             result = msgspec.structs.replace(result, file=location(target, name, machine))
+            result = msgspec.structs.replace(result, proofs=tuple(read_proofs(target, cluster)))
             result = msgspec.structs.replace(result, manifest=inspect(target, name))
     except entries.Damaged as error:
         return msgspec.structs.replace(result, damage=str(error))

@@ -6,6 +6,7 @@ import datetime
 import fcntl
 import logging
 import shutil
+import subprocess
 import tempfile
 import time
 from collections.abc import Iterator
@@ -25,6 +26,7 @@ from control_plane.lib.datastore_files import (
     entries,
     history,
     listing,
+    proofs,
     record,
     retention,
     snapshot,
@@ -48,7 +50,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
 
     See ``backup_target.create`` for ``target`` and ``store``. ``keep`` is the number of backups to retain.
     ``keys`` is an optional file with the encrypted keys for Secrets. ``state_directory`` has the files
-    that ``listing`` names. A snapshot is tried again for ``datastore_timeout`` seconds.
+    that ``listing`` names. A snapshot is tried again for ``datastore_timeout`` seconds. systemd's
+    ``proof_unit`` is started after a backup.
     """
 
     cluster: str
@@ -60,6 +63,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     source: snapshot.Source
     state_directory: Path | None = None
     datastore_timeout: float = 0.0
+    proof_unit: str = ""
 
 
 async def try_acquire_lease(client: Client, machine: str, now: datetime.datetime) -> bool:
@@ -111,9 +115,12 @@ def take_backup(settings: Settings, now: datetime.datetime) -> str:
         try:
             own_history = history.read(data)
             with entries.open_datastore(data) as stored:
-                manifest = msgspec.structs.replace(manifest, samples=archive.select_samples(stored))
+                samples, count = archive.select_samples(stored), sum(1 for _ in stored)
+            manifest = msgspec.structs.replace(manifest, samples=samples, objects=count)
             names = target.names() if target.is_local else []
             all_but_newest = retention.files_to_delete(settings.cluster, names, 1, own_history, now)
+            if passed := proofs.summarize(inspection.read_proofs(target, settings.cluster)).passed:
+                all_but_newest = [name for name in all_but_newest if name != passed.backup]
             size = data.stat().st_size + archive.HEAD_BYTES
             space.make_space(
                 target.staging_directory, size, retention.backups_of(settings.cluster, all_but_newest)
@@ -129,17 +136,32 @@ def take_backup(settings: Settings, now: datetime.datetime) -> str:
         marker = directory / retention.marker_name(backup_file.name, own_history)
         marker.touch(0o600)
         target.move_in(marker)
-        names = target.names()
-        for name in retention.files_to_delete(settings.cluster, names, settings.keep, own_history, now):
-            # Old versions are the administrator's protection against stolen credentials, so they stay.
-            if target.delete(name):
-                log.warning(
-                    "%s still uses storage, because the bucket is versioned; a lifecycle rule that expires "
-                    "noncurrent versions frees it",
-                    target.location(name),
-                )
-            log.info("removed %s", name)
+        prune(target, settings, own_history, now)
     return inspection.location(target, backup_file.name, settings.machine)
+
+
+def prune(
+    target: backup_target.Target, settings: Settings, own_history: history.History, now: datetime.datetime
+) -> None:
+    """Deletes the expired backups, except the last that was proved, and none after a failed proof.
+
+    Raises: backup_target.FAILURES.
+    """
+    summary = proofs.summarize(inspection.read_proofs(target, settings.cluster))
+    if summary.failed:
+        log.warning("no backup expires, because the proof of %s has failed", summary.failed.backup)
+        return
+    for name in retention.files_to_delete(settings.cluster, target.names(), settings.keep, own_history, now):
+        if summary.passed and summary.passed.backup in name:  # This covers its marker too.
+            continue
+        # Old versions are the administrator's protection against stolen credentials, so they stay.
+        if target.delete(name):
+            log.warning(
+                "%s still uses storage, because the bucket is versioned; a lifecycle rule that expires "
+                "noncurrent versions frees it",
+                target.location(name),
+            )
+        log.info("removed %s", name)
 
 
 @contextlib.contextmanager
@@ -235,7 +257,17 @@ async def run(client: Client, settings: Settings, now: datetime.datetime) -> boo
     log.info("saved %s", location)
     last_backup = record.Record(time=record.format_time(now), operator=settings.machine, file=location)
     await _report_status(client, settings, msgspec.to_builtins(last_backup))
+    if settings.proof_unit:
+        await asyncio.to_thread(_start_proof, settings.proof_unit)
     return True
+
+
+def _start_proof(unit: str) -> None:
+    """Does not wait for it, because a command may be waiting for this backup."""
+    try:
+        subprocess.run(["systemctl", "start", "--no-block", unit], check=True, timeout=60)
+    except (OSError, subprocess.SubprocessError) as error:
+        log.warning("cannot start the proof: %s", error)
 
 
 async def _report_status(client: Client, settings: Settings, data: dict[str, str]) -> None:

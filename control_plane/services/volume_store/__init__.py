@@ -3,4 +3,5 @@
 ``server`` accepts as many ``connections`` as their limits allow, ``handler`` speaks restic's REST protocol,
 ``access`` decides what a node may do, ``repositories`` creates, records and prunes, ``cleanup`` verifies
 what nodes have added, and ``storage`` is the target. ``handover`` moves repositories to another machine.
+``proof`` reads the copies back each night.
 """

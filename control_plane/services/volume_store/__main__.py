@@ -20,7 +20,15 @@ from control_plane.component_base import logs
 from control_plane.component_base.flags import Flag, FlagSet
 from control_plane.lib import backup_target
 from control_plane.lib.volume_copies import messages, requests, restic
-from control_plane.services.volume_store import access, handler, handover, repositories, server, storage
+from control_plane.services.volume_store import (
+    access,
+    handler,
+    handover,
+    proof,
+    repositories,
+    server,
+    storage,
+)
 
 log = logging.getLogger(__name__)
 
@@ -29,6 +37,8 @@ FLAG_SET = FlagSet(
     (
         Flag("config", "string", "/etc/kubernetes/volume-store.json", "path to the configuration"),
         Flag("request", "bool", False, "answer one request of the installer on standard input, and exit"),
+        Flag("prove", "bool", False, "read a share of each volume's copies back, and exit"),
+        Flag("proof-days", "int", 7, "the number of daily proofs that read all data"),
     ),
 )
 _SYSTEMD_SOCKET: Final = 3
@@ -93,6 +103,19 @@ def serve(config: Configuration, listener: socket.socket) -> None:
     server.Server(lambda: server.tls_context(*files), backend).serve_until_idle(listener, _IDLE_SECONDS)
 
 
+def _prove(config: Configuration, days: int) -> bool:
+    """Returns whether every proof has run and passed."""
+    cluster, repos, has_passed = access.Cluster(config.kubeconfig), open_repositories(config), True
+    for volume, result in proof.prove_all(repos, config.address, days, datetime.datetime.now(datetime.UTC)):
+        has_passed &= result is not None and not result.failure
+        if result:
+            try:
+                cluster.record_proof(volume, result, repos.copies(volume))
+            except access.FAILURES as error:
+                log.warning("cannot record the proof of %s in the cluster: %s", volume, error)
+    return has_passed
+
+
 def _answer(config: Configuration, request: messages.StoreRequest) -> messages.Reply:
     repos = open_repositories(config)
     try:
@@ -116,12 +139,14 @@ def main() -> None:
         if values.get_bool("request"):
             requests.answer(messages.StoreRequest, lambda request: _answer(config, request))
             return
+        if values.get_bool("prove"):
+            sys.exit(0 if _prove(config, max(1, values.get_int("proof-days"))) else 1)
         if "LISTEN_FDS" not in os.environ:
             sys.exit("Error: volume-store is started by kubeforge-volume-store.socket")
         with socket.socket(fileno=_SYSTEMD_SOCKET) as listener:
             listener.set_inheritable(False)
             serve(config, listener)
-    except (OSError, ConfigError, msgspec.DecodeError) as error:
+    except (*backup_target.FAILURES, ConfigError, msgspec.DecodeError) as error:
         sys.exit(f"Error: {error}")
 
 

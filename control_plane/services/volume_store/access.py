@@ -6,7 +6,7 @@ import enum
 import re
 import threading
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Collection
 from typing import Final
 
 import msgspec
@@ -133,6 +133,14 @@ class Cluster:
     def record_failure(self, volume: str, reason: str) -> None:
         failure = records.Failure(time=datetime.datetime.now(datetime.UTC), reason=reason)
         self._annotate(volume, {records.FAILURE: msgspec.json.encode(failure).decode()})
+
+    def record_proof(self, volume: str, proof: records.Proof, copies: Collection[records.Copy]) -> None:
+        """Only the target with the volume's last copy reports, so that several cannot contradict."""
+        if pv := self._call(lambda client: _or_none(client.get(PERSISTENT_VOLUMES, volume))):
+            last = records.last_copy_of(pv)
+            if last is None or any(copy.time >= last.time for copy in copies):
+                summary = records.Proof(time=proof.time, machine=proof.machine, failure=proof.failure)
+                self._annotate(volume, {records.PROOF: msgspec.json.encode(summary).decode()})
 
     def _annotate(self, volume: str, annotations: dict[str, str | None]) -> None:
         patch = {"metadata": {"annotations": annotations}}

@@ -10,7 +10,8 @@ Next to restic's own files, a repository has these, which no node can read or wr
     receivers/N   the node N was allowed to restore a copy, so it may have the volume's files
     own-locks/ID  when this service's restic took that lock
 
-``keys/KEY-ID.vault`` is a key, encrypted with the administrator's passphrase.
+``keys/KEY-ID.vault`` is a key, encrypted with the administrator's passphrase. ``.proofs/VOLUME`` is the
+last proof of this target's copies.
 """
 
 import collections
@@ -20,7 +21,7 @@ import datetime
 import logging
 import re
 import threading
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -44,6 +45,7 @@ _PARALLEL_PRUNES: Final = 2
 _PARALLEL_CREATIONS: Final = 2
 _LOCK_LIFETIME: Final = datetime.timedelta(minutes=30)
 """A restic that runs replaces its lock every five minutes."""
+_PROOFS: Final = ".proofs"
 INCOMING: Final = ".incoming"
 """The directory in which ``handover`` collects another machine's files."""
 
@@ -72,27 +74,27 @@ class Repositories:
         now: Callable[[], datetime.datetime],
     ) -> None:
         self.storage = storage
-        self._settings, self._connect, self._now = settings, connect, now
+        self._settings, self._connect, self.now = settings, connect, now
         self._prunes = threading.Semaphore(_PARALLEL_PRUNES)
         self._creations = threading.Semaphore(_PARALLEL_CREATIONS)
         self._prune_by_node: dict[str, threading.Lock] = collections.defaultdict(threading.Lock)
         self._views: dict[str, cleanup.View] = {}
 
     def in_storage(self, storage: backup_target.Target) -> Repositories:
-        return Repositories(storage, self._settings, self._connect, self._now)
+        return Repositories(storage, self._settings, self._connect, self.now)
 
     def keys(self) -> list[str]:
         return self._settings.keys.read_text().split()
 
     def require_own(self, volume: str) -> None:
         """A cluster that was restored from another's backup has the same volumes, and both may be running."""
-        if not self._is_own(volume):
+        if not self.is_own(volume):
             raise VolumeError(
                 f"the copies of {volume} belong to another cluster, so this one only reads them; if that "
                 "cluster is gone, run: kubeforge volumes take-over; otherwise, set another backup.target"
             )
 
-    def _is_own(self, volume: str) -> bool:
+    def is_own(self, volume: str) -> bool:
         owner = self._read_if_exists(f"{volume}/owner") or self._read_if_exists(f"{volume}/key-id")
         return not owner or owner == self._own_key_id()
 
@@ -104,14 +106,14 @@ class Repositories:
         key_ids = {keys.identifier(key).encode() for key in self.keys()}
         volumes = tuple(
             volume
-            for volume in self._volumes()
-            if not self._is_own(volume) and self._read_if_exists(f"{volume}/key-id") in key_ids
+            for volume in self.volumes()
+            if not self.is_own(volume) and self._read_if_exists(f"{volume}/key-id") in key_ids
         )
         for volume in volumes:
             self.storage.write(f"{volume}/owner", [self._own_key_id()])
         return volumes
 
-    def _volumes(self) -> list[str]:
+    def volumes(self) -> list[str]:
         return [name for name in self.storage.directories() if records.is_volume_name(name)]
 
     def open(self, volume: str, *, create: bool) -> messages.Repository:
@@ -120,12 +122,36 @@ class Repositories:
                 self._create(volume)
         elif not self._exists(f"{volume}/config"):
             return messages.Repository("", [])
-        return messages.Repository(self.password(volume), self.copies(volume))
+        copies = self.copies(volume)
+        return messages.Repository(self.password(volume), copies, self._awaits_whole_copy(volume, copies))
+
+    def proof(self, volume: str) -> records.Proof | None:
+        try:
+            return records.decode(self._read_if_exists(f"{_PROOFS}/{volume}") or b"", records.Proof)
+        except msgspec.DecodeError:
+            return None
+
+    def record_proof(self, volume: str, proof: records.Proof) -> None:
+        self.storage.write(f"{_PROOFS}/{volume}", [msgspec.json.encode(proof)])
+
+    def _awaits_whole_copy(self, volume: str, copies: Sequence[records.Copy]) -> bool:
+        """Whether a proof has failed, and no copy has been made since the repair."""
+        if not (copies and (proof := self.proof(volume)) and proof.failure):
+            return False
+        return bool(proof.unrepaired) or copies[-1].time < proof.time
+
+    def has_key(self, volume: str) -> bool:
+        return self._read_if_exists(f"{volume}/key-id") in {
+            keys.identifier(key).encode() for key in self.keys()
+        }
+
+    def connection(self, volume: str) -> restic.Connection:
+        return self._connect(volume, self.password(volume))
 
     def note_receiver(self, volume: str, node: str) -> None:
         name = f"{volume}/receivers/{node}"
         try:
-            if self._exists(f"{volume}/config") and self._is_own(volume) and not self._exists(name):
+            if self._exists(f"{volume}/config") and self.is_own(volume) and not self._exists(name):
                 self.storage.write(name, [node.encode()])
         except backup_target.FAILURES as error:  # A restore must work on a target that is full or read-only.
             log.warning("cannot write %s: %s", name, error)
@@ -189,6 +215,11 @@ class Repositories:
                 return [records.decode(self._read_if_exists(f"{volume}/copies/{hint}") or b"", records.Copy)]
         return self.usable_copies(volume)[-1:]
 
+    def defect(self, volume: str) -> str:
+        return self._defect(
+            volume, (self._read_if_exists(f"{volume}/key-id") or b"").decode(errors="replace")
+        )
+
     def _defect(self, volume: str, key_id: str) -> str:
         """Returns why no copy of a repository can be restored, as far as its smallest files show that."""
         if not self._exists(f"{volume}/config"):
@@ -203,8 +234,9 @@ class Repositories:
 
     def catalog(self, newest_of: Mapping[str, str | None] | None = None) -> messages.Reply:
         """See ``messages.ListCopies``."""
-        volumes = [volume for volume in self._volumes() if newest_of is None or volume in newest_of]
+        volumes = [volume for volume in self.volumes() if newest_of is None or volume in newest_of]
         problems, unusable, receivers = list[str](), dict[str, str](), dict[str, tuple[str, ...]]()
+        proofs: dict[str, records.Proof] = {}
 
         def read(volume: str) -> tuple[list[records.Copy], str]:
             is_brief = newest_of is not None
@@ -215,6 +247,8 @@ class Repositories:
                 unusable[volume] = defect
                 problems.append(f"the backup of {volume} {defect}")
                 return [], key_id
+            if copies and (proof := self.proof(volume)):
+                proofs[volume] = proof
             if copies and not is_brief and (nodes := self.storage.sizes(f"{volume}/receivers")):
                 receivers[volume] = tuple(node for node in nodes if re.fullmatch(messages.NODE_PATTERN, node))
             return copies, key_id
@@ -235,6 +269,7 @@ class Repositories:
             missing_keys=tuple(missing_keys),
             unusable=unusable,
             receivers=receivers,
+            proofs=proofs,
             warnings=tuple(problems),
         )
 
@@ -254,7 +289,7 @@ class Repositories:
                 volume=volume,
                 id=ids[0],
                 base=report.base,
-                time=self._now(),
+                time=self.now(),
                 node=records.node_of(pv),
                 claim=records.claim_of(pv),
                 consistency=report.consistency,
@@ -274,7 +309,7 @@ class Repositories:
             if not self._exists(f"{volume}/config"):
                 return
             self.require_own(volume)
-            now, settings = self._now(), self._settings
+            now, settings = self.now(), self._settings
             self._count_prune(volume, now)
             copies, snapshots = self.copies(volume), self.storage.sizes(f"{volume}/snapshots").keys()
             expired = {copy.id for copy in retention.expired(copies, settings.keep, settings.schedule, now)}
@@ -284,7 +319,9 @@ class Repositories:
             unwanted = frozenset(snapshots - kept)
             if missing := sorted({copy.id for copy in copies} - expired - snapshots):
                 raise _damage(f"the snapshot {missing[0][:8]} is missing")
-            connection = self._connect(volume, self.password(volume))
+            if self._awaits_whole_copy(volume, copies):
+                raise _damage("their last proof has failed")
+            connection = self.connection(volume)
             run = cleanup.Cleanup(self.storage, volume, view, settings.restic, connection)
             if damage := run.check(snapshots - unwanted):
                 raise _damage(damage)
@@ -332,13 +369,13 @@ class Repositories:
         return self._views.get(volume)
 
     def note_own_lock(self, volume: str, lock: str) -> None:
-        self.storage.write(f"{volume}/own-locks/{lock}", [msgspec.json.encode(self._now())])
+        self.storage.write(f"{volume}/own-locks/{lock}", [msgspec.json.encode(self.now())])
 
     def delete_lock(self, volume: str, lock: str, *, by_node: bool) -> bool:
         """A node cannot delete a prune's lock, which keeps out that of another control-plane machine."""
         note = f"{volume}/own-locks/{lock}"
         time = self._read_if_exists(note)
-        if time and by_node and self._now() < msgspec.json.decode(time, type=records.Time) + _LOCK_LIFETIME:
+        if time and by_node and self.now() < msgspec.json.decode(time, type=records.Time) + _LOCK_LIFETIME:
             return False
         self.storage.delete(f"{volume}/locks/{lock}")
         if time:
@@ -353,12 +390,13 @@ class Repositories:
         self.storage.delete(f"{volume}/key-id")  # Without the file "owner", it would name an earlier one.
         self.storage.delete_directory(volume)
         self.storage.delete_directory(f"{INCOMING}/{volume}")
+        self.storage.delete(f"{_PROOFS}/{volume}")
 
     def delete_abandoned(self, list_volumes: Callable[[], Collection[str]]) -> None:
         """Deletes the data of volumes that were deleted before any run had finished. No node prunes those."""
-        stored = self._volumes()  # A volume that is created after this is not in question.
+        stored = self.volumes()  # A volume that is created after this is not in question.
         for volume in sorted(set(stored).difference(list_volumes() if stored else ())):
-            if not self._has_snapshots(volume) and self._is_own(volume):
+            if not self._has_snapshots(volume) and self.is_own(volume):
                 with self.storage.lock(volume):
                     if not self._has_snapshots(volume):
                         self.delete(volume)
@@ -371,8 +409,9 @@ class Repositories:
         repository: restic.Connection | restic.Directory,
         *arguments: str,
         source: restic.Directory | None = None,
+        accept: Sequence[int] = (0,),
     ) -> restic.Result:
-        return cleanup.run_restic(self._settings.restic, repository, *arguments, source=source)
+        return cleanup.run_restic(self._settings.restic, repository, *arguments, source=source, accept=accept)
 
     def _exists(self, name: str) -> bool:
         try:

@@ -266,19 +266,23 @@ const draw = {
   maintenance() {
     const backup = make("div"), more = make("div", { class: "more" });
     const [view, body] = table([["Certificate"], ["Expires"], ["Time left"], ["Renewed by"]], "Certificates");
-    const [volumeView, volumeBody] = table([["PVC"], ["Node"], ["Last copy"], ["Crash-consistent"], ["Problem"]], "Volume backups");
+    const [volumeView, volumeBody] = table([["PVC"], ["Node"], ["Last copy"], ["Crash-consistent"], ["Last proved"], ["Problem"]], "Volume backups");
     const volumes = make("div", {}, make("section", { class: "panel table" }, volumeView), make("br"));
     return [make("div", {}, panel("", "Backups", backup), make("br"), volumes, make("section", { class: "panel table" }, view, more)), () => {
       const { time, operator, file, failed, reason, schedule } = data.backup;
       backup.replaceChildren(make("dl", {},
         make("dt", {}, "Last"), make("dd", {}, time ? [tone(data.backup.problems?.length ? "bad" : "ok", new Date(time).toLocaleString()), make("div", { class: "soft" }, `${file}, by ${operator}`)] : tone("warn", "no backup recorded")),
         failed && make("dt", {}, "Failed"), failed && make("dd", {}, tone("bad", `${failed}: ${reason}`)),
+        make("dt", {}, "Proofs"), make("dd", {}, data.backup.proofs?.length ? data.backup.proofs.map((proof) => make("div", {},
+          tone({ passed: "ok", failed: "bad" }[proof.outcome] || "warn", proof.time ? `${proof.outcome} ${new Date(proof.time).toLocaleString()}` : "not proved yet"),
+          make("div", { class: "soft" }, [proof.file, proof.detail].filter(Boolean).join(": ")))) : "none"),
         make("dt", {}, "Schedule"), make("dd", {}, schedule || words("off; remove `backup.schedule` from the inventory for nightly backups"))));
       volumes.hidden = !data.backup.volumes?.length;
       fill(volumeBody, data.backup.volumes || [], (one) => one.name, ({ pvc, name, node, last_copy: copy, problem, ...one }) => make("tr", {},
         make("td", { class: "keep" }, pvc || name), make("td", { class: "keep" }, node),
         make("td", { class: "keep" }, copy ? new Date(copy.time).toLocaleString() : one.backup === "off" ? "off" : problem ? "none" : "none yet"),
-        make("td", {}, copy ? (copy.crash_consistent ? "yes" : "no") : ""), make("td", {}, problem ? [tone("warn", "needs attention"), make("div", { class: "soft" }, `The backup ${problem}`)] : "")));
+        make("td", {}, copy ? (copy.crash_consistent ? "yes" : "no") : ""), make("td", { class: "keep" }, one.proved ? new Date(one.proved).toLocaleString() : ""),
+        make("td", {}, problem ? [tone("warn", "needs attention"), make("div", { class: "soft" }, `The backup ${problem}`)] : "")));
       const rows = chosen.all.certificates ? data.certificates : data.certificates.slice(0, 30);
       fill(body, rows, (one) => one.what + one.ends, (one) => {
         const left = one.ends - data.now, kind = one.renewed || left > 30 * 86400 ? "ok" : left > 7 * 86400 ? "warn" : "bad";

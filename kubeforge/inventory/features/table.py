@@ -251,7 +251,7 @@ _CONTROL_PLANE = (
         checks=("backup-schedule", "last-backup"),
         runs=_on_control_plane_if(lambda inventory: inventory.settings.backup.schedule),
         role="cluster_backup",
-        other_units=("cluster-backup.timer", "cluster-backup"),
+        other_units=("cluster-backup.timer", "cluster-backup", "kubeforge-backup-proof"),
         cleanup=Cleanup(
             files=("/etc/kubernetes/pki/backup-keys.vault", "/etc/kubernetes/pki/backup-store.json"),
             paths=("/var/lib/systemd/timers/stamp-cluster-backup.timer", "/var/lib/kubeforge/cluster-backup"),
@@ -262,11 +262,28 @@ _CONTROL_PLANE = (
         checks=("volume-store",),
         runs=_on_control_plane_if(lambda inventory: inventory.settings.backup.volumes),
         role="volume_store",
-        other_units=("kubeforge-volume-store.socket", "kubeforge-volume-store"),
+        other_units=(
+            "kubeforge-volume-store.socket",
+            "kubeforge-volume-store",
+            "kubeforge-volume-proof.timer",
+            "kubeforge-volume-proof",
+        ),
         traffic=lambda inventory: [Traffic("volume backups", MACHINES, (f"tcp {volume_messages.PORT}",))],
         bindings=lambda inventory, machine: [
             Binding(volume_messages.PORT, "kubeforge-volume-store.socket", machine.address)
         ],
+    ),
+    Feature(
+        name="notifications",
+        checks=("notifications", "last-notification"),
+        runs=_on_control_plane_if(lambda inventory: inventory.settings.notifications.webhook_url),
+        role="notifier",
+        other_units=("kubeforge-notifier.timer", "kubeforge-notifier"),
+        cleanup=Cleanup(
+            files=("/etc/kubernetes/notifier.json",),
+            paths=("/var/lib/kubeforge/notifier",),
+            command=("/opt/kubeforge/venv/bin/python3", "-Im", "control_plane.services.notifier", "--forget"),
+        ),
     ),
 )
 _NODES = (

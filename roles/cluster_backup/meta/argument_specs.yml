@@ -41,6 +41,14 @@ argument_specs:
         type: list
         elements: str
         default: []
+      cluster_backup_encryption_config:
+        description: The API server's encryption configuration, with which proofs decrypt, if it is a custom one.
+        type: str
+        default: ""
+      cluster_backup_service_cidr:
+        description: The Service CIDRs, as passed to the API server.
+        type: str
+        default: ""
       cluster_backup_log_verbosity:
         description: The log verbosity, from 0 to 10.
         type: int

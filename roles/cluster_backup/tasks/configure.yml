@@ -21,6 +21,9 @@
       - template: service.j2
         dest: /etc/systemd/system/cluster-backup.service
         vars: {unit: "{{ __cluster_backup_unit }}"}
+      - template: service.j2
+        dest: /etc/systemd/system/kubeforge-backup-proof.service
+        vars: {unit: "{{ __cluster_backup_proof_unit }}"}
       - template: cluster-backup.timer.j2
         dest: /etc/systemd/system/cluster-backup.timer
   register: __cluster_backup_files

@@ -12,6 +12,7 @@ __cluster_backup_flags:
   hostname-override: "{{ cluster_backup_node_name }}"
   keep: "{{ cluster_backup_keep }}"
   kubeconfig: /etc/kubernetes/admin.conf
+  proof-unit: kubeforge-backup-proof.service
   sealed-keys: "{{ __cluster_backup_keys }}"
   state-directory: /var/lib/kubeforge/cluster-backup
   store-config: "{{ __cluster_backup_store if cluster_backup_store else none }}"
@@ -25,3 +26,29 @@ __cluster_backup_unit:
     else __cluster_backup_etcd_flags) }}
   type: oneshot
   service: [Restart=no, TimeoutStartSec=1h, UMask=0077]
+__cluster_backup_proof_directory: /var/lib/kubeforge/cluster-backup/proof
+__cluster_backup_proof_unit:
+  description: Proof of the newest backup of the cluster's objects
+  program: "{{ cluster_backup_program }}"
+  flags: >-
+    {{ __cluster_backup_flags | combine({'prove': true, 'proof-unit': none, 'sealed-keys': none, 'datastore-timeout': none,
+    'encryption-provider-config': cluster_backup_encryption_config or none,
+    'service-cluster-ip-range': cluster_backup_service_cidr or none}) }}
+  type: exec
+  service:
+    - Restart=no
+    - RuntimeMaxSec=2h
+    - UMask=0077
+    - NoNewPrivileges=yes
+    - Environment=TMPDIR={{ __cluster_backup_proof_directory }}
+    - ExecStartPre=/bin/mkdir -p {{ __cluster_backup_proof_directory }}
+    - ExecStopPost=/bin/rm -rf {{ __cluster_backup_proof_directory }}
+    - Nice=19
+    - CPUWeight=10
+    - IOSchedulingClass=idle
+    - OOMScoreAdjust=1000
+    - MemoryMax=40%
+    - OOMPolicy=continue
+    # It holds decrypted Secrets.
+    - MemorySwapMax=0
+    - LimitCORE=0

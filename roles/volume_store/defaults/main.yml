@@ -2,6 +2,7 @@
 volume_store_target: /var/backups/kubeforge
 volume_store_store: {}
 volume_store_keep: 7
+volume_store_proof_days: 7
 volume_store_keys: ""
 volume_store_sealed_key: ""
 volume_store_restic: restic

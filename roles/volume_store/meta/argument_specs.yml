@@ -23,6 +23,10 @@ argument_specs:
         description: The number of copies to keep of each volume.
         type: int
         default: 7
+      volume_store_proof_days:
+        description: The number of nights within which all data is read back.
+        type: int
+        default: 7
       volume_store_keys:
         description: The file on the admin host with the keys of the copies. Only a dry run may lack it.
         type: str

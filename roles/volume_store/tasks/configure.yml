@@ -12,4 +12,8 @@
         dest: /etc/systemd/system/kubeforge-volume-store.service
         vars: {unit: "{{ __volume_store_unit }}"}
       - {template: volume-store.socket.j2, dest: /etc/systemd/system/kubeforge-volume-store.socket}
+      - template: service.j2
+        dest: /etc/systemd/system/kubeforge-volume-proof.service
+        vars: {unit: "{{ __volume_store_proof_unit }}"}
+      - {template: volume-proof.timer.j2, dest: /etc/systemd/system/kubeforge-volume-proof.timer}
   register: __volume_store_files

@@ -27,3 +27,23 @@ __volume_store_unit:
     - OOMScoreAdjust=500
     - MemoryMax=50%
     - OOMPolicy=continue
+__volume_store_proof_unit:
+  description: Proof of the volumes' copies
+  program: "{{ volume_store_program }}"
+  folder: "{{ __volume_store_unit.folder }}"
+  flags: {prove: true, proof-days: "{{ volume_store_proof_days }}", v: "{{ volume_store_log_verbosity }}"}
+  type: exec
+  after: [kubeforge-volume-store.socket]
+  service:
+    - Restart=no
+    - RuntimeMaxSec=22h
+    - UMask=0077
+    - NoNewPrivileges=yes
+    - ProtectSystem=full
+    - PrivateTmp=yes
+    - Nice=19
+    - CPUWeight=10
+    - IOSchedulingClass=idle
+    - OOMScoreAdjust=1000
+    - MemoryMax=40%
+    - OOMPolicy=continue

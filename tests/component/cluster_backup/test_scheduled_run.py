@@ -136,6 +136,12 @@ def test_scheduled_backup_uploads_to_s3(run: BackupRunner, tmp_path: Path) -> No
         assert found.file == backup_file and found.manifest and found.manifest.machine == "m1"
         s3.put_object(Bucket="backups", Key=f"here/{name}", Body=downloaded.read_bytes()[:4096])
         assert inspection.describe_target(url, config, tmp_path, "one", "m2", now).damage
+        assert run("m1", *flags, "--prove") == 1
+        assert [
+            item.outcome
+            for item in inspection.describe_target(url, config, tmp_path, "one", "m2", now).proofs
+        ] == ["failed"]
+        assert '"failed":{' in run.admin.get(RECORD).json["data"]["proof"]
 
         (tmp_path / listing.REQUEST_FILE).touch()  # The other machine's Lease does not stop this run.
         assert run("m2", "--target=s3://missing", flags[1], f"--state-directory={tmp_path}") == 1

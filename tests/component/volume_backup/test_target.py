@@ -1,6 +1,7 @@
 """What the target really holds, and how a directory's copies leave a control-plane machine."""
 
 import contextlib
+import datetime
 import json
 import os
 import shutil
@@ -13,11 +14,11 @@ import pytest
 
 from control_plane.lib.volume_copies import messages, records
 from control_plane.services.volume_store import __main__ as volume_store
-from control_plane.services.volume_store import repositories
+from control_plane.services.volume_store import access, proof, repositories
 from kubeforge import errors
 from kubeforge.cli import common, volume_actions
 from kubeforge.ssh import shell
-from kubeforge.volumes import agents, copies, evacuation, listing
+from kubeforge.volumes import agents, copies, evacuation, holdings, listing
 from tests.component.volume_backup.backup_site import Killed, LocalAgents, Site
 
 OLD = "old-cp"
@@ -186,3 +187,31 @@ def test_copies_are_still_found_after_volume_backups_were_turned_off(site: Site)
     assert [each.volume for each in evacuation.assess(local, [OLD]).stranded] == [volume]
     with pytest.raises(errors.ConvergeError, match="while volume backups are off"):
         move(local)
+
+
+def test_proof_finds_a_flipped_bit_and_a_lost_key_and_the_next_copy_is_whole(site: Site) -> None:
+    def prove() -> records.Proof:
+        site.wake_store()
+        repos = volume_store.open_repositories(msgspec.convert(site.store_config, volume_store.Configuration))
+        result = proof.prove(repos, volume, "n1", 7, datetime.datetime.now(datetime.UTC))
+        access.Cluster(site.store_config["kubeconfig"]).record_proof(volume, result, repos.copies(volume))
+        assert records.proof_of(site.pv(volume)).failure == result.failure
+        return result
+
+    volume = site.create_volume(data=os.urandom(50_000).hex())
+    site.back_up(volume)
+    packs = Path(site.target, "volumes", volume, "data").glob("*/*")
+    pack = max(packs, key=lambda path: path.stat().st_size)
+    content = bytearray(pack.read_bytes())
+    content[1000] ^= 1
+    pack.write_bytes(content)
+    assert pack.name in prove().failure
+    now = datetime.datetime.now(datetime.UTC)
+    held = holdings.read(site.agents(), [site.pv(volume)], now)
+    (described,) = listing.describe([site.pv(volume)], [], site.inventory.settings, now, held)
+    assert described.problem.startswith("failed its proof") and described.proved is None
+
+    assert site.back_up(volume).added_bytes > 50_000
+    assert prove().failure == ""
+    with site.as_second_cluster():
+        assert "does not have the repository's key" in prove().failure

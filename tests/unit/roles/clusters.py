@@ -87,6 +87,7 @@ def _with_s3_backups(inventory):
     s3 = {"endpoint": "https://10.94.0.2:19000", "region": "eu-west-1", "path_style": True, "ca": CA}
     s3 |= {"access_key": "example", "secret_key": "example"}
     inventory["all"]["vars"]["kubeforge"]["backup"] |= {"target": "s3://walk/backups", "s3": s3}
+    inventory["all"]["vars"]["kubeforge"]["notifications"] = {"webhook_url": "https://hooks.example/T0/x"}
     return inventory
 
 
@@ -190,7 +191,7 @@ _UPSTREAM = {
     "software.source": "upstream",
     "software.versions": {"etcd": "3.7.0", "containerd": "2.1.4", "runc": "1.3.1", "cni_plugins": "1.8.0"},
     "software.versions.restic": "0.18.0",
-    "backup": {"schedule": "6h", "volumes": True, "keep": 4},
+    "backup": {"schedule": "6h", "volumes": True, "keep": 4, "volume_proof_days": 3},
     "upstream": {"version": "1.37.0", "components": ["all"], "machines": {"w1": ["kubelet"]}},
     "api.host": "api.example",
     "monitoring.enabled": True,

@@ -40,7 +40,7 @@ NOT_WRITTEN_BY_ROLES = re.compile(
 #: The files whose age restarts no service: one is read only to join, and the other changes with its key.
 NOT_IN_READS = re.compile(r".*/(bootstrap-kubelet.conf|metrics-server.crt)")
 CREDENTIALS = re.compile(
-    r"PRIVATE KEY|client-key-data|token:|secret:|password\W+ \"|secret_key|\"token\"|://\w+:\w+@"
+    r"PRIVATE KEY|client-key-data|token:|secret:|password\W+ \"|secret_key|\"token\"|hooks\.example|://\w+:\w+@"
 )
 PRIVILEGES = {"NoNewPrivileges", "RestrictRealtime", "LockPersonality"}
 NAMESPACES = {"RestrictNamespaces", "SystemCallArchitectures"}
@@ -53,6 +53,8 @@ ROOT_SERVICE |= {"SystemCallFilter", "RestrictAddressFamilies", "UMask"}
 #: The units that do not keep running.
 JOBS = {"kubeforge-firewall", "cluster-backup", "cluster-backup.timer", "kubeforge-volume-store"}
 JOBS |= {"kubeforge-volume-store.socket", "kubeforge-volume-backup", "kubeforge-volume-backup.timer"}
+JOBS |= {"kubeforge-backup-proof", "kubeforge-volume-proof", "kubeforge-volume-proof.timer"}
+JOBS |= {"kubeforge-notifier", "kubeforge-notifier.timer"}
 #: The protections and capabilities of each unit that runs as root. All others have every protection.
 ROOT_UNITS = {
     "kubelet": ({"RestrictRealtime", "LockPersonality", "SystemCallArchitectures"}, None),

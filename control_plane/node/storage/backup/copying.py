@@ -115,7 +115,8 @@ def _copy(
     volume, policy = job.volume, job.policy
     path, repository = disk.existing_volume(volume), store.open(volume)
     reader = reading.Reader(disk, store.restic(volume, repository), path)
-    last = repository.copies[-1] if repository.copies and not request.reread else None
+    rereads = request.reread or repository.is_damaged
+    last = repository.copies[-1] if repository.copies and not rereads else None
     any_parent = (last.base or last.id) if last else ""
     # A write through mmap need not change a file's times, so those in other snapshots prove nothing.
     parent = any_parent if last and (last.base or last.consistency == "idle") else ""

@@ -54,6 +54,7 @@ def test_ansible_gets_groups_addresses_and_each_nodes_bundle(tmp_path: Path) -> 
         "cloud_controllers": ["cp1", "cp2", "cp3"],
         "backups": ["cp1", "cp2", "cp3"],
         "volume_backups": [],
+        "notifiers": [],
         "node_storage": ["cp1", "cp2", "cp3", "w1", "w2"],
     }
     assert all_group["hosts"]["w1"]["kubeforge_bundle_dir"] == str(tmp_path / "bundle")

@@ -375,6 +375,7 @@ def test_ansible_inventory_has_cloud_groups_ssh_zones_and_provider_ids(tmp_path:
         "cloud_controllers": ["cp1", "cp2", "cp3"],
         "backups": ["cp1", "cp2", "cp3"],
         "volume_backups": [],
+        "notifiers": [],
         "gateways": [],
         "foreign_network": [],
         "log_shippers": [],

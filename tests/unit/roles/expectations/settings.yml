@@ -461,6 +461,15 @@ backup.volumes software.versions.restic:
     keep=4
     target=/var/backups/kubeforge
   upstream/cp1 /etc/kubernetes/pki/volume-backup.keys: file 0600 root
+backup.volume_proof_days:
+  upstream/cp1 kubeforge-volume-proof: --proof-days=3
+notifications.webhook_url:
+  examples/cp1 /etc/kubernetes/notifier.json: |
+    file 0600 root
+    url=https://hooks.example/T0/x
+    sources.is_shared=true
+  examples/cp1 kubeforge-notifier.timer: state=started
+  examples/w1 roles: still no notifier
 backup.keep:
   examples/cp1 cluster-backup: --keep=3
 backup.target:

@@ -8,3 +8,4 @@
     - containerd
     - volume_backup
     - volume_store
+    - notifier

@@ -9,6 +9,7 @@ all:
       registries:
         registry.invalid: {mirrors: ["https://mirror.invalid"], username: me, password: secret}
       backup: {schedule: 1d, volumes: true}
+      notifications: {webhook_url: "https://hooks.invalid/secret"}
       runtimes: {crun: {}}
   children:
     control_plane:

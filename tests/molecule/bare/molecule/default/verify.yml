@@ -9,3 +9,5 @@
   ansible.builtin.import_playbook: ../../../../../roles/volume_backup/molecule/default/verify.yml
 - name: Volume store
   ansible.builtin.import_playbook: ../../../../../roles/volume_store/molecule/default/verify.yml
+- name: Notifier
+  ansible.builtin.import_playbook: ../../../../../roles/notifier/molecule/default/verify.yml

@@ -177,6 +177,8 @@ CHECKS: dict[str, Check] = {
     "volume-backup-schedule": _active_unit_check("kubeforge-volume-backup.timer"),
     "volume-store": _active_unit_check("kubeforge-volume-store.socket"),
     "last-backup": _last_run_check("cluster-backup"),
+    "notifications": _active_unit_check("kubeforge-notifier.timer"),
+    "last-notification": _last_run_check("kubeforge-notifier"),
     "renewal-schedule": _check_renewal_schedule,
     "last-renewal": _last_run_check("kubeforge-renewal"),
     "bgp-sessions": _check_bgp_sessions,

@@ -1,0 +1,72 @@
+"""Finds what is failing now. Each result has the reasons by subject."""
+
+import contextlib
+import subprocess
+from pathlib import Path
+
+import msgspec
+
+from control_plane.api import errors, meta, node_credentials
+from control_plane.api.resources import CONFIG_MAPS, NODES, PERSISTENT_VOLUMES
+from control_plane.client.rest import Client
+from control_plane.lib.datastore_files import listing, proofs, record
+from control_plane.lib.volume_copies import records
+
+
+class Sources(msgspec.Struct, frozen=True, kw_only=True):
+    """What the cluster has turned on. With ``is_shared``, one machine backs up for all."""
+
+    backups: bool = True
+    volumes: bool = False
+    is_shared: bool = False
+    backup_state: str = "/var/lib/kubeforge/cluster-backup"
+    backup_unit: str = "cluster-backup.service"
+
+
+def own_backup_failure(sources: Sources) -> str | None:
+    """Returns why this machine's last backup has failed, or None while one is running."""
+    state = ""
+    with contextlib.suppress(OSError):
+        command = ["systemctl", "show", "--property=ActiveState", "--value", sources.backup_unit]
+        state = subprocess.run(command, capture_output=True, text=True, check=False).stdout.strip()
+    if state == "activating":
+        return None
+    try:
+        content = Path(sources.backup_state, listing.FAILURE_FILE).read_bytes()
+        return msgspec.json.decode(content, type=listing.Failure).reason
+    except FileNotFoundError, msgspec.DecodeError:
+        return "it has crashed or was killed; see: kubeforge logs -u cluster-backup" * (state == "failed")
+
+
+async def in_cluster(client: Client, sources: Sources) -> dict[str, str]:
+    """Raises: errors.StatusError, rest.Unavailable."""
+    failing = {}
+    nodes = (await client.list(NODES, metadata_only=True)).items
+    for node in nodes:
+        if reason := meta.annotations_of(node).get(node_credentials.RENEWAL_FAILURE):
+            failing[f"certificate renewal on {meta.name_of(node)}"] = reason
+    data = await read_config_map(client, record.NAME) if sources.backups else {}
+    if sources.is_shared and (last := record.read(data.get("data"))) and last.failed:
+        failing["backup"] = last.reason
+    for machine, summary in proofs.read_summaries(data.get("data") or {}).items():
+        if proof := summary.failed:
+            subject = f"proof of the backup on {machine}" if machine else "proof of the backup"
+            failing[subject] = f"{proof.backup}: {proof.detail}"
+    for pv in (await client.list(PERSISTENT_VOLUMES)).items if sources.volumes else ():
+        if records.node_of(pv):
+            volume = f"PV {meta.name_of(pv)} (PVC {records.claim_of(pv)})"
+            if failure := records.failure_of(pv):
+                failing[f"backup of {volume}"] = failure.reason
+            if (volume_proof := records.proof_of(pv)) and volume_proof.failure:
+                failing[f"proof of the copies of {volume}"] = volume_proof.failure
+    return failing
+
+
+async def read_config_map(client: Client, name: str) -> meta.Object:
+    """Returns an empty object if it does not exist."""
+    try:
+        return await client.get(CONFIG_MAPS, name, record.NAMESPACE)
+    except errors.StatusError as error:
+        if errors.is_not_found(error):
+            return {}
+        raise

@@ -1,0 +1,3 @@
+---
+notifier_cluster_name: kubernetes
+notifier_python: /opt/kubeforge/venv/bin/python3

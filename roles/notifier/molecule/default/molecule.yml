@@ -1,0 +1,2 @@
+---
+# This scenario uses only the shared configuration, .config/molecule/config.yml.
