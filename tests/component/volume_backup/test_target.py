@@ -14,7 +14,7 @@ import pytest
 
 from control_plane.lib.volume_copies import messages, records
 from control_plane.services.volume_store import __main__ as volume_store
-from control_plane.services.volume_store import access, proof, repositories
+from control_plane.services.volume_store import repositories
 from kubeforge import errors
 from kubeforge.cli import common, volume_actions
 from kubeforge.ssh import shell
@@ -192,10 +192,9 @@ def test_copies_are_still_found_after_volume_backups_were_turned_off(site: Site)
 def test_proof_finds_a_flipped_bit_and_a_lost_key_and_the_next_copy_is_whole(site: Site) -> None:
     def prove() -> records.Proof:
         site.wake_store()
-        repos = volume_store.open_repositories(msgspec.convert(site.store_config, volume_store.Configuration))
-        result = proof.prove(repos, volume, "n1", 7, datetime.datetime.now(datetime.UTC))
-        access.Cluster(site.store_config["kubeconfig"]).record_proof(volume, result, repos.copies(volume))
-        assert records.proof_of(site.pv(volume)).failure == result.failure
+        code = subprocess.run([*site.store_command(), "--prove=true"], check=False).returncode
+        result = records.proof_of(site.pv(volume))
+        assert code == bool(result.failure)
         return result
 
     volume = site.create_volume(data=os.urandom(50_000).hex())

@@ -6,7 +6,7 @@ import msgspec
 from prometheus_client import REGISTRY
 
 from control_plane.controller_manager.lifecycle.backup_metrics import BackupMetrics
-from control_plane.lib.datastore_files import record
+from control_plane.lib.datastore_files import proofs, record
 from tests.support import volume_copies
 
 MADE = datetime.datetime(2026, 1, 2, 3, 4, tzinfo=datetime.UTC)
@@ -36,3 +36,16 @@ def test_each_volumes_last_copy_is_a_metric_until_the_volume_is_deleted() -> Non
     assert (value("success"), value("failure")) == (copy.time.timestamp(), volume_copies.NOW.timestamp())
     BackupMetrics.update_volume_gauges(pv, None)
     assert value("success") is None
+
+
+def test_proofs_are_metrics_until_their_machine_is_gone() -> None:
+    def value(name: str) -> float | None:
+        return REGISTRY.get_sample_value(
+            f"kubeforge_backup_last_{name}_timestamp_seconds", {"machine": "cp1"}
+        )
+
+    summary = proofs.Summary(passed=proofs.Proof(backup="one.tar", time=MADE, outcome="passed"))
+    BackupMetrics.update_gauges({"data": {"proof.cp1": msgspec.json.encode(summary).decode()}})
+    assert (value("proof"), value("proof_failure")) == (MADE.timestamp(), 0)
+    BackupMetrics.update_gauges({"data": {}})
+    assert value("proof") is None
