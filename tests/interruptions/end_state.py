@@ -19,7 +19,7 @@ _KEY = re.compile(
 )
 _VARYING = re.compile(
     r"\b1[789]\d{8}\b|\d{4}-\d\d-\d\dT[\d:.]+Z|(?<=name: )key-?\w+|(?<=> key)\d+|(?<=/case-)\d+"
-    r"""|(?<="resourceVersion": ")\d+"""
+    r"""|(?<="resourceVersion": ")\d+|\d{4}-\d\d-\d\d \d\d:\d\d UTC"""
 )
 _RANDOM_UID = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-4[0-9a-f]{3}-[0-9a-f]{4}-[0-9a-f]{12}")
 _REPLACED_VOLUME = re.compile(r"replaced-(pvc-[\w-]{36})-[\d-]+")
@@ -64,10 +64,11 @@ def describe(
     published = archive.unpack_archive(copy.read_bytes(), volumes.PASSPHRASE)
     result |= {f"state {path}": mask(content.decode()) for path, content in shared.items()}
     result["unpublished state"] = str(sorted({path for path, _ in shared.items() ^ published.items()}))
-    return {
-        _REPLACED_VOLUME.sub(r"replaced-\1", _RANDOM_UID.sub("*", key)): _RANDOM_UID.sub("*", text)
-        for key, text in result.items()
-    }
+    texts = dict[str, set[str]]()  # Several new volumes have the same name without their UIDs.
+    for key, text in result.items():
+        name = _RANDOM_UID.sub("*", key)
+        texts[name] = {_RANDOM_UID.sub("*", text), *(texts.get(name, ()) if "pvc-*" in name else ())}
+    return {_REPLACED_VOLUME.sub(r"replaced-\1", key): "\n".join(sorted(texts[key])) for key in texts}
 
 
 def _is_duplicate(machine: machines.Machine, path: str) -> bool:

@@ -14,6 +14,9 @@ COMMANDS = OPERATIONS | {
 }
 WORK_WITHOUT_IT = {"backup", "last-workers", "remove", "restore", "up-with-limit"}
 WORK_WITHOUT_IT |= {
+    "restore-namespace",
+    "restore-namespace-into",
+    "restore-object",
     "volume-forget",
     "volume-restore-into",
     "volume-resume",
