@@ -109,6 +109,7 @@ class Observed(msgspec.Struct, kw_only=True):
     machine_refusals: list[consent.Refusal] = []
     software_refusals: list[consent.Refusal] = []
     node_refusals: list[consent.Refusal] = []
+    removal_refusals: list[consent.Refusal] = []
 
     @property
     def remaining_members(self) -> dict[str, members.Member]:
@@ -201,6 +202,9 @@ def _read_records(wanted: model.Inventory, state: states.ClusterState, request: 
         interrupted_wave=upgrade.interrupted_wave(state),
         has_pushed_images=loading.has_pushed_images(wanted, state),
     )
+    if state.command != "restore":  # That has decided whether it can wait.
+        with consent.collecting(observed.removal_refusals):
+            journal.require_allowed(state, journal.MACHINE_REMOVAL)
     if not wanted.derived.migration and (unfinished := record.read(state)):
         observed.unfinished, observed.migration = unfinished, schedule.remaining_steps(unfinished, wanted)
         observed.inventory = observed.migration[0].inventory(wanted)

@@ -26,10 +26,11 @@ class Removal(Change, frozen=True, kw_only=True):
 
 
 def _removal(
-    inventory: Inventory,
+    observed: Observed,
     leaving: tuple[members.Member, ...],
     surplus: tuple[str, ...] = (),
 ) -> Removal:
+    inventory = observed.inventory
     departures = [
         losses.departure_of(inventory, member, rejoins=inventory.find_machine(member.name) is not None)
         for member in leaving
@@ -41,6 +42,7 @@ def _removal(
         items=tuple(Item("machine", decision.describe_removal(member, inventory)) for member in leaving),
         disruption=disruption,
         departures=tuple(departures),
+        refusals=tuple(observed.removal_refusals),
         leaving=leaving,
         surplus=surplus,
     )
@@ -53,7 +55,7 @@ class RemoveMachines(Step[Observed, Removal]):
 
     def plan(self, wanted: Inventory, observed: Observed) -> Removal | None:
         first = decision.membership_of(observed).first
-        return _removal(observed.inventory, first) if first else None
+        return _removal(observed, first) if first else None
 
     def run(self, change: Removal, context: Context) -> str:
         machines, state, names = context.results[Machines], context.state, [it.name for it in change.leaving]
@@ -81,7 +83,7 @@ class RemoveReplaced(Step[Observed, Removal]):
         membership = decision.membership_of(observed)
         known = {member.name for member in (*membership.first, *membership.last)}
         surplus = tuple(name for name in observed.request.leaving if name not in known)
-        return _removal(observed.inventory, membership.last, surplus) if membership.last or surplus else None
+        return _removal(observed, membership.last, surplus) if membership.last or surplus else None
 
     def run(self, change: Removal, context: Context) -> str:
         if change.leaving:
