@@ -3,6 +3,7 @@
 import contextlib
 import subprocess
 from pathlib import Path
+from typing import Final
 
 import msgspec
 
@@ -11,6 +12,8 @@ from control_plane.api.resources import CONFIG_MAPS, NODES, PERSISTENT_VOLUMES
 from control_plane.client.rest import Client
 from control_plane.lib.datastore_files import listing, proofs, record
 from control_plane.lib.volume_copies import records
+
+_MAX_CLAIM: Final = 63 + 1 + 253
 
 
 class Sources(msgspec.Struct, frozen=True, kw_only=True):
@@ -54,7 +57,9 @@ async def in_cluster(client: Client, sources: Sources) -> dict[str, str]:
             failing[subject] = f"{proof.backup}: {proof.detail}"
     for pv in (await client.list(PERSISTENT_VOLUMES)).items if sources.volumes else ():
         if records.node_of(pv):
-            volume = f"PV {meta.name_of(pv)} (PVC {records.claim_of(pv)})"
+            # A node writes the claimRef of its volumes, and the record of subjects has one on each line.
+            claim = "".join(str(records.claim_of(pv)).split())[:_MAX_CLAIM]
+            volume = f"PV {meta.name_of(pv)} (PVC {claim})"
             if failure := records.failure_of(pv):
                 failing[f"backup of {volume}"] = failure.reason
             if (volume_proof := records.proof_of(pv)) and volume_proof.failure:

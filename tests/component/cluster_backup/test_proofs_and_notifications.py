@@ -14,10 +14,12 @@ from typing import Any
 import msgspec
 import pytest
 
+from control_plane.api import node_storage
 from control_plane.client.config import load_kubeconfig
 from control_plane.client.rest import Client
 from control_plane.component_base import disk_reserve
 from control_plane.lib.datastore_files import archive, keys, listing, proofs, snapshot
+from control_plane.lib.volume_copies import records
 from control_plane.node.certificate_renewal import __main__ as renewal
 from control_plane.services.backup import inspection, proof, run
 from control_plane.services.notifier import failures, webhook
@@ -163,6 +165,19 @@ def test_lost_key_fails_the_proof_keeps_older_backups_and_is_reported_once(
     for reason, status in (("denied", "failed"), ("", "resolved")):
         asyncio.run(renewal.report_outcome(tmp_path, reason))
         assert (status, "certificate renewal on w1") in notify(kubeconfig, receiver, tmp_path, "m2")
+
+    spec = {"accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Gi"}}
+    spec["csi"] = {"driver": node_storage.DRIVER, "volumeHandle": "odd"}
+    spec["claimRef"] = {"namespace": "shop", "name": "two\nlines"}
+    failure = msgspec.json.encode(records.Failure(time=first.time, reason="full")).decode()
+    metadata = {
+        "name": "odd",
+        "labels": {node_storage.NODE_LABEL: "w1"},
+        "annotations": {records.FAILURE: failure},
+    }
+    assert server.admin.post("/api/v1/persistentvolumes", {"metadata": metadata, "spec": spec}).status == 201
+    assert len(notify(kubeconfig, receiver, tmp_path, "m1")) == 1
+    assert notify(kubeconfig, receiver, tmp_path, "m1") == []
 
     server.stop()
     failure_file = tmp_path / "m1" / listing.FAILURE_FILE
