@@ -28,7 +28,9 @@ async def read(api: rest.Client, saved: model.Saved, request: model.Request) -> 
         if not (resource := await writing.resource_for(discovery, keys[0], sample)):
             unserved.add(kind)
         elif not resource.namespaced:
-            objects |= {key: obj for key in keys if (obj := await get_or_none(api, resource, key.name))}
+            objects |= {
+                key: obj for key in keys if (obj := await writing.get_referenced(api, resource, key.name))
+            }
         elif namespace:
             found = (await api.list(resource, request.target)).items
             objects |= {model.key_for(kind, meta.name_of(obj)): obj for obj in found}

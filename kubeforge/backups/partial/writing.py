@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 from http import HTTPStatus
 
 from control_plane.api import errors as api_errors
-from control_plane.api import meta, resources
+from control_plane.api import meta, resources, url_paths
 from control_plane.api.meta import Object
 from control_plane.api.resources import GroupVersionResource
 from control_plane.client import rest
@@ -37,6 +37,16 @@ async def resource_for(
         except kinds.UnknownKind:
             pass
     return await discovery.resource_for_group_kind(key.group, key.kind)
+
+
+async def get_referenced(
+    api: rest.Client, resource: GroupVersionResource, name: str, namespace: str = ""
+) -> Object | None:
+    """A tenant's reference may have a name that no object can have."""
+    try:
+        return await get_or_none(api, resource, name, namespace)
+    except url_paths.InvalidPath:
+        return None
 
 
 def _in_version(body: Object, resource: GroupVersionResource) -> tuple[Object, dict[str, str]]:
@@ -197,7 +207,7 @@ class Writer:
     async def _find(self, key: Key, write: Write | None = None) -> Object | None:
         resource = await resource_for(self._discovery, key, write.body if write else None)
         name = meta.name_of(write.body) if write else key.name
-        return await get_or_none(self._api, resource, name, self._namespace) if resource else None
+        return await get_referenced(self._api, resource, name, self._namespace) if resource else None
 
     async def _owner_references(self, write: Write) -> list[Object]:
         """Return the references to the owners that exist. With any other, the object would be collected."""

@@ -94,6 +94,11 @@ def fill(shop):
     owner = meta.new_controller_reference(database, meta.gvk_of(database))
     secret = {"metadata": {"name": "db", "ownerReferences": [owner]}, "stringData": {"password": "one"}}
     shop.call(lambda api: api.create(resources.SECRETS, secret, "shop"))
+    # The garbage collector keeps an object whose owner it cannot look up.
+    odd_owners = [("v1", "Node", "a/b"), ("v1", "Binding", "b"), ("v1", "Secret", "..")]
+    odd = [{"apiVersion": api, "kind": kind, "name": name, "uid": kind} for api, kind, name in odd_owners]
+    odd = {"metadata": {"name": "odd", "ownerReferences": [*odd, owner]}}
+    shop.call(lambda api: api.create(resources.CONFIG_MAPS, odd, "shop"))
     token = {"name": "token", "annotations": {"kubernetes.io/service-account.name": "default"}}
     token = {"metadata": token, "type": "kubernetes.io/service-account-token"}
     shop.call(lambda api: api.create(resources.SECRETS, token, "shop"))
