@@ -9,6 +9,7 @@ from typing import Any
 
 from control_plane.api import legacy_tokens, meta
 from control_plane.api.meta import Object
+from control_plane.lib.gateway import host_ownership
 from control_plane.lib.volume_copies import records
 from kubeforge.addons import objects
 from kubeforge.backups.partial import model, omissions, references
@@ -24,6 +25,7 @@ _ANNOTATIONS = (
     *("kubernetes.io/service-account.uid", "k8s.v1.cni.cncf.io/network-status"),
     *("cni.projectcalico.org/podIP", "cni.projectcalico.org/podIPs", "cni.projectcalico.org/containerID"),
     *(records.LAST_COPY, records.FAILURE, rebinding.RESTORED_FROM),
+    *host_ownership.ANNOTATIONS,  # The hosts may have another owner by now.
     # A restored class must not become the default of other namespaces.
     *("storageclass.kubernetes.io/is-default-class", "storageclass.beta.kubernetes.io/is-default-class"),
     "ingressclass.kubernetes.io/is-default-class",
@@ -159,6 +161,8 @@ def replacement(wanted: Object, present: Object) -> Object:
     obj = copy.deepcopy(wanted)
     _drop(obj["metadata"], *names)
     obj["metadata"] |= {name: present["metadata"][name] for name in names if name in present["metadata"]}
+    if added := {name: text for name, text in meta.annotations_of(present).items() if name in _ANNOTATIONS}:
+        obj["metadata"]["annotations"] = {**meta.annotations_of(obj), **added}
     if model.kind_of(model.key_of(obj)) == model.SERVICE:
         drop_addresses(obj)  # The API server keeps the present ones.
     return obj | ({"status": present["status"]} if "status" in present else {})

@@ -167,14 +167,17 @@ def _decide_claim(
     has_old_volume = bool(volume) and volume == write.stored["spec"].get("volumeName")
     # After an interruption, a StatefulSet may have created an empty PVC of that name.
     if is_created and (has_old_volume or not copy or rebinding.has_other_volumes_data(present)):
-        result.writes.append(
-            msgspec.structs.replace(write, pv=saved.pv_of(write.stored) if has_old_volume else None)
-        )
+        source = storage.choose(write.stored, saved, request, live, volumes.catalog, volumes.observed)
+        result.writes.append(msgspec.structs.replace(write, pv=source.pv if has_old_volume else None))
     elif is_filled:
         result.unchanged.append(key)
     elif request.keeps_existing or not copy:
         result.kept[key] = ("its data",)
-    elif volumes.observed and volume in volumes.observed.local_volumes():
+    elif (
+        volumes.observed
+        and volume in volumes.observed.local_volumes()
+        and model.is_bound(volumes.observed.pvs[volume], present)
+    ):
         result.overwritten[key.name] = copy
     else:
         result.problems.append(f"{key} exists without a local volume for its copy; delete it first")
@@ -206,7 +209,13 @@ def _decide_cluster_objects(
             continue
         if stored and request.cluster_objects:
             action: Literal["create", "finish"] = "finish" if key in live.objects else "create"
-            result.writes.append(Write(key=key, action=action, body=adapting.clean(stored), stored=stored))
+            body = adapting.clean(stored)
+            if model.kind_of(key) == references.CLUSTER_ROLE_BINDING:
+                # The others may have lost their permissions on purpose, or belong to another cluster.
+                body["subjects"] = [
+                    it for it in body["subjects"] if references.is_account_of(it, request.namespace)
+                ]
+            result.writes.append(Write(key=key, action=action, body=body, stored=stored))
         elif stored and key not in live.objects:
             result.missing.append(key)
         elif not stored:

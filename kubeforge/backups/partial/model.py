@@ -71,6 +71,7 @@ class Saved(msgspec.Struct, frozen=True, kw_only=True):
         ]
 
     def pv_of(self, pvc: Object) -> Object | None:
+        """Return the PV that a PVC names. See `is_bound` for whether it is the PVC's own."""
         return self.shared.get(key_for(PV, pvc["spec"].get("volumeName") or ""))
 
 
@@ -107,6 +108,13 @@ def owner_key(reference: Mapping[str, object]) -> Key:
 
 def owners_of(obj: Object) -> list[Key]:
     return [owner_key(reference) for reference in meta.owner_references(obj)]
+
+
+def is_bound(pv: Object, pvc: Object) -> bool:
+    """A tenant can write any PV's name into a PVC, so only the PV says whose it is."""
+    holder = pv["spec"].get("claimRef") or {}
+    is_named = (holder.get("namespace"), holder.get("name")) == tuple(meta.key_of(pvc))
+    return is_named and holder.get("uid") in (None, "", meta.uid_of(pvc))
 
 
 def is_custom(key: Key) -> bool:

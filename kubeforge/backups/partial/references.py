@@ -64,5 +64,9 @@ def service_accounts(binding: Object, namespace: str) -> set[Key]:
     return {
         key_for(("", "ServiceAccount"), subject["name"])
         for subject in binding.get("subjects") or ()
-        if (subject.get("kind"), subject.get("namespace")) == ("ServiceAccount", namespace)
+        if is_account_of(subject, namespace)
     }
+
+
+def is_account_of(subject: Object, namespace: str) -> bool:
+    return (subject.get("kind"), subject.get("namespace")) == ("ServiceAccount", namespace)

@@ -35,7 +35,12 @@ def find_copy(
 
     Raises: errors.KubeforgeError.
     """
-    candidates = catalog.of(pvc["spec"].get("volumeName") or "")
+    old = saved.pv_of(pvc)
+    candidates = [
+        copy
+        for copy in catalog.of(pvc["spec"].get("volumeName") or "")
+        if (model.is_bound(old, pvc) if old else str(copy.claim) == str(meta.key_of(pvc)))
+    ]
     if not candidates and rebinding.has_other_volumes_data(pvc):  # It was restored, and not copied since.
         candidates = catalog.named(str(meta.key_of(pvc)))
     accepts_live = meta.annotations_of(pvc).get(records.MODE) == "live"
@@ -63,7 +68,7 @@ def choose(
     Raises: errors.KubeforgeError.
     """
     name, old = pvc["spec"].get("volumeName") or "", saved.pv_of(pvc)
-    if not name:
+    if not name or (old and not model.is_bound(old, pvc)):
         return Source("empty", "it had no volume yet")
     copy, present = find_copy(pvc, saved, request, catalog), live.pvs.get(name)
     if present and not request.is_renamed and _is_free(present, pvc):

@@ -10,6 +10,7 @@ import pytest
 
 from control_plane.api import legacy_tokens, meta, node_storage
 from control_plane.lib.datastore_files import archive, keys
+from control_plane.lib.gateway import host_ownership
 from control_plane.lib.volume_copies import messages, records
 from kubeforge import errors, helm_records
 from kubeforge.backups.partial import adapting, decision, finding, model, reading, storage
@@ -263,3 +264,70 @@ def test_arguments_are_told_apart():
     arguments = ["secret/db", "cp1:/var/backups/a.tar", "role/system:a"]
     assert restore_namespace.split_arguments(arguments) == (arguments[1], (arguments[0], arguments[2]))
     assert restore_namespace.split_arguments(["backups/a.tar"]) == ("backups/a.tar", ())
+
+
+@pytest.mark.parametrize("shared", [[pv()], [pv("Retain", "ebs")], []], ids=["local", "cloud", "deleted"])
+def test_pvc_that_names_somebody_elses_volume_gets_none_of_its_data(shared):
+    pvc = obj("PersistentVolumeClaim", "planted", spec=PVC["spec"])
+    backup, catalog = saved(pvc, shared=shared), copies.Catalog([copy(1)])
+    source = storage.choose(pvc, backup, request(), model.Live(), catalog, None)
+    assert (source.copy, source.pv) == (None, None)
+
+
+@pytest.mark.parametrize(("claim", "overwritten"), [("data", ["data"]), ("other", [])])
+def test_only_a_volume_that_is_bound_to_the_present_pvc_is_overwritten(claim, overwritten):
+    pvs = {VOLUME: pv(claim=claim)}
+    observed = Observed(pvs=pvs, pvcs={}, pods=[], nodes={}, namespaces={}, disks={})
+    live = model.Live(objects=by_key([NAMESPACE, PVC]), pvs=pvs)
+    volumes = decision.Volumes(copies.Catalog([copy(1)]), observed)
+    decided = decision.decide(saved(PVC, shared=[pv()]), request(), live, volumes)
+    assert (list(decided.overwritten), bool(decided.problems)) == (overwritten, not overwritten)
+
+
+@pytest.mark.parametrize(
+    ("target", "is_foreign", "gets_it"),
+    [("shop", False, True), ("copy", False, False), ("shop", True, False)],
+)
+def test_continued_restore_never_attaches_the_originals_disk(target, is_foreign, gets_it):
+    backup = saved(PVC, shared=[pv("Retain", "ebs")], is_foreign=is_foreign)
+    decided = decide(backup, NAMESPACE, PVC, created=by_key([PVC]), target=target)
+    assert any(write.pv for write in decided.writes) == gets_it
+
+
+def test_namespace_does_not_take_back_hosts_or_lose_its_present_ones():
+    old, present = (
+        meta.with_metadata(NAMESPACE, annotations={host_ownership.OWNED_HOSTS: hosts}) for hosts in "ab"
+    )
+    assert not meta.annotations_of(decide(saved(old), target="copy").writes[0].body)
+    assert meta.annotations_of(adapting.replacement(adapting.clean(old), present)) == {
+        host_ownership.OWNED_HOSTS: "b"
+    }
+
+
+def test_restored_cluster_role_binding_gives_nobody_else_permissions():
+    own = {"kind": "ServiceAccount", "namespace": "shop", "name": "app"}
+    binding = obj(
+        "ClusterRoleBinding",
+        "admins",
+        "rbac.authorization.k8s.io/v1",
+        metadata={"namespace": ""},
+        subjects=[{"kind": "User", "name": "ann"}, own | {"namespace": "blog"}, own],
+    )
+    decided = decide(saved(obj("ServiceAccount", "app"), shared=[binding]), cluster_objects=True)
+    assert [write.body["subjects"] for write in decided.writes if write.key.name == "admins"] == [[own]]
+
+
+@pytest.mark.parametrize(
+    "manifest",
+    [
+        "kind: Secret",
+        "{apiVersion: v1, kind: Secret}",
+        "{apiVersion: v1, kind: [], metadata: {name: a}}",
+        "{apiVersion: v1, kind: Service, metadata: {name: a}, spec: {ports: 1}}",
+        '{apiVersion: v1, kind: Secret, metadata: {name: "\\ud800"}}',
+    ],
+)
+def test_odd_helm_record_does_not_stop_the_restore(manifest):
+    data = {"release": base64.b64encode(json.dumps({"manifest": manifest}).encode()).decode()}
+    record = obj("ConfigMap", "release", metadata={"labels": {"owner": "helm"}}, data=data)
+    assert "Secret db" in written(decide(saved(record, obj("Secret", "db")), target="copy"))
