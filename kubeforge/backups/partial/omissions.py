@@ -80,6 +80,10 @@ def _credential_reason(key: Key, obj: Object, existing: Collection[Key]) -> str:
         is_token = obj.get("type") == SERVICE_ACCOUNT_TOKEN
         if is_token and key in existing:
             return "it keeps its present token"
+        # A token has no time or nonce, so with an RSA key the controller would issue the revoked one again.
+        account = meta.annotations_of(obj).get("kubernetes.io/service-account.name", "")
+        if is_token and model.key_for(("", "ServiceAccount"), account) in existing:
+            return f"{_REVOKED}; create one under another name"
         if obj.get("type") == "bootstrap.kubernetes.io/token" or (
             is_token and legacy_tokens.INVALID_SINCE in meta.labels_of(obj)
         ):

@@ -331,3 +331,12 @@ def test_odd_helm_record_does_not_stop_the_restore(manifest):
     data = {"release": base64.b64encode(json.dumps({"manifest": manifest}).encode()).decode()}
     record = obj("ConfigMap", "release", metadata={"labels": {"owner": "helm"}}, data=data)
     assert "Secret db" in written(decide(saved(record, obj("Secret", "db")), target="copy"))
+
+
+def test_deleted_token_of_a_present_service_account_stays_revoked():
+    account, annotations = obj("ServiceAccount", "ci"), {"kubernetes.io/service-account.name": "ci"}
+    token = obj(
+        "Secret", "ci", type="kubernetes.io/service-account-token", metadata={"annotations": annotations}
+    )
+    assert "Secret ci" in written(decide(saved(account, token), NAMESPACE))
+    assert not written(decide(saved(account, token), NAMESPACE, account))
