@@ -26,6 +26,7 @@ from tests.e2e.cluster import (
     ROLLOUT_SECONDS,
     Cluster,
     copy_inventory,
+    eventually,
     run,
     service,
     web_deployment,
@@ -45,6 +46,8 @@ _ONLY_FROM = {
     "test_shared_host_serves_both_namespaces_after_the_upgrade": {NEWEST},
     "test_shared_host_serves_both_namespaces_after_the_rollback": {NEWEST},
     "test_worker_renews_its_certificates_after_the_upgrade": {NEWEST},
+    "test_scheduled_backups_are_proved": {NEWEST},
+    "test_deleted_namespace_is_restored": {NEWEST},
     "test_rollback_causes_no_disruption": {NEWEST},
     "test_worker_renews_its_certificates_after_the_rollback": {NEWEST},
     "test_rollback_to_a_release_before_0_7_is_refused": set(RELEASED[:-1]),
@@ -189,6 +192,30 @@ def test_worker_renews_its_certificates_after_the_upgrade(cluster: Cluster) -> N
     before = cluster.on("w1", *read_proxy)
     cluster.on("w1", _RENEW_NOW, seconds=180)
     assert cluster.on("w1", *read_proxy) != before
+
+
+def test_scheduled_backups_are_proved(cluster: Cluster) -> None:
+    proofs = eventually(
+        lambda: json.loads(cluster.kubeforge("status", "-o", "json", expect=None).stdout)["backup_proofs"],
+        lambda proofs: proofs and all(proof["outcome"] != "pending" for proof in proofs),
+        what="the proofs of the backups",
+        seconds=300,
+    )
+    assert all(proof["outcome"] == "passed" and proof["objects"] > 100 for proof in proofs), proofs
+
+
+def test_deleted_namespace_is_restored(cluster: Cluster) -> None:
+    cluster.kubectl("create", "namespace", "lost")
+    cluster.kubectl("-n", "lost", "create", "secret", "generic", "db", "--from-literal=password=one")
+    cluster.apply(web_deployment("web", 1), service("web"), namespace="lost")
+    cluster.on("cp2", "systemctl start cluster-backup", seconds=120)  # as its timer does
+    cluster.kubectl("delete", "namespace", "lost", seconds=120)
+    cluster.kubectl("-n", NAMESPACE, "create", "configmap", "newer-than-the-backup")
+    cluster.kubeforge("restore", "--namespace", "lost", "--yes", seconds=180)
+    cluster.kubectl("-n", "lost", "rollout", "status", "deployment/web", "--timeout=90s", seconds=100)
+    assert cluster.get("secret", "db", namespace="lost")["data"] == {"password": "b25l"}
+    assert cluster.get("configmap", "newer-than-the-backup", namespace=NAMESPACE)
+    cluster.kubectl("delete", "namespace", "lost", seconds=120)
 
 
 # These run on the upgraded cluster here, and on a new one in their own modules.
