@@ -70,6 +70,9 @@ class Peer:
     def getpeercert(self, _: bool) -> bytes:
         return self.certificate.public_bytes(serialization.Encoding.DER)
 
+    def get_unverified_chain(self) -> list[bytes]:
+        return [self.getpeercert(True)]
+
 
 def test_front_proxy_is_checked_by_allowed_name_and_configured_headers() -> None:
     peer = Peer("proxy")

@@ -135,4 +135,4 @@ def test_nvidia_runtime_counts_only_on_nodes(tmp_path: Path, machine: str, is_fo
     inventory = load.load(path)
     found = {item.name: facts.Facts() for item in inventory.machines}
     found[machine] = facts.parse("nvidia_runtime=yes\n")
-    assert runtime_paths.with_detected_runtimes(inventory, found).has_nvidia_runtime is is_found
+    assert runtime_paths.with_detected_runtimes(inventory, found).derived.has_nvidia_runtime is is_found

@@ -131,7 +131,10 @@ def connection_with(der: bytes) -> ssl.SSLObject:
     """Returns a connection of a server that trusts the CA, whose client presented this certificate."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_verify_locations(cadata=CA.pair.certificate.decode())
-    return cast(ssl.SSLObject, SimpleNamespace(getpeercert=lambda binary: der, context=context))
+    return cast(
+        ssl.SSLObject,
+        SimpleNamespace(getpeercert=lambda binary: der, get_unverified_chain=lambda: [der], context=context),
+    )
 
 
 @ambiguous
