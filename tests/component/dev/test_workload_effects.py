@@ -198,7 +198,7 @@ def test_first_worker_puts_local_volumes_at_risk_and_status_names_their_pods(sit
     site.deploy("web", on=FIRST)
     site.wait_for_ready(2)
     grown = site.inventory(machine(FIRST), machine(SECOND, "workers"))
-    pending = pending_objects.read(grown, site.state)
+    pending = pending_objects.read(grown, site.state, compares_builtin=False)
     assert pending.changes_nodes and not pending.notes
     effects = site.effects(grown, changes_nodes=True)
     assert outcomes(effects) == {"db": "at_risk"}
