@@ -280,6 +280,13 @@ def test_worker_reads_no_pod_environment_and_its_removal_revokes_its_credentials
     content = yaml.safe_load(cluster.inventory.read_text())
     del content["all"]["children"]["workers"]["hosts"]["w2"], cluster.addresses["w2"]
     cluster.inventory.write_text(yaml.safe_dump(content, sort_keys=False))
+    # The web pods tolerate a cordon, so one may have returned to w2. It looks ready until it is collected.
+    eventually(
+        lambda: {pod["spec"].get("nodeName") for pod in cluster.get("pods", namespace=NAMESPACE)["items"]},
+        lambda nodes: "w2" not in nodes,
+        what="the deletion of w2's pods",
+        seconds=180,
+    )
     for name in ("deployment/web", "statefulset/db"):
         cluster.kubectl("-n", NAMESPACE, "rollout", "status", name, "--timeout=90s", seconds=100)
 
