@@ -74,7 +74,7 @@ def test_facts_have_the_installed_reservation_and_handler(
     handler = "nvidia" if reserved else "nvidia-cdi"
     (tmp_path / "config.toml").write_text(f'  [plugins."cri".containerd.runtimes.{handler}]\n')
     (tmp_path / "kubelet.service").write_text(f"ExecStart=kubelet \\\n  {flag}\n")
-    script = moved_data.UNIT_FLAG.replace("/etc/systemd/system", str(tmp_path))
+    script = shell.render(moved_data.UNIT_FLAG).replace("/etc/systemd/system", str(tmp_path))
     script += shell.render(facts.SCRIPT)[shell.render(facts.SCRIPT).index("echo nvidia_handler") :]
     script = script.replace("/var/lib/kubelet", str(tmp_path)).replace("/etc/containerd", str(tmp_path))
     found = facts.parse(
