@@ -11,7 +11,7 @@ from kubeforge import progress
 from kubeforge.consent import NO_CONSENT, Consent, Refusal
 from kubeforge.converge.selection import Scope
 from kubeforge.destruction.losses import Departure
-from kubeforge.effects.model import Disruption, Effects
+from kubeforge.effects.model import Disruption
 from kubeforge.inventory.model import Inventory
 from kubeforge.remote_state.session import Session
 from kubeforge.state.local import ClusterState
@@ -46,7 +46,6 @@ class Change(msgspec.Struct, frozen=True, kw_only=True):
     """What a step alters, what it disrupts, which machines go with their data, and why it is refused.
 
     A step adds what it needs for running in a subclass. `warnings` are about what is already wrong.
-    `assessed` are effects that the step's own observation has found, and that its `refusals` cover.
     """
 
     items: tuple[Item, ...] = ()
@@ -54,7 +53,6 @@ class Change(msgspec.Struct, frozen=True, kw_only=True):
     departures: tuple[Departure, ...] = ()
     refusals: tuple[Refusal, ...] = ()
     warnings: tuple[str, ...] = ()
-    assessed: Effects = Effects()
 
 
 class Results:

@@ -46,7 +46,7 @@ class TransferVolumes(Step[Chosen, Transfers]):
         elif harm.problems:
             hint = f"fix those workloads, or add {guard.FLAG}"
             refusals.append(Refusal(guard.WorkloadsAtRisk(harm.problems, hint=hint), "downtime"))
-        return Transfers(refusals=tuple(refusals), assessed=harm.effects, chosen=observed)
+        return Transfers(refusals=tuple(refusals), chosen=observed)
 
     def run(self, change: Transfers, context: Context) -> None:
         given, view, downtime = context.consent, context.reporter, None

@@ -1,7 +1,7 @@
 """One cluster of six machines for most end-to-end tests, brought up and removed by the real command line.
 
 Its tests come first, and those that break machines come last among them. Modules that bring up a cluster
-for themselves follow, one at a time. Each subdirectory is a suite of its own.
+for themselves follow, one at a time. Each subdirectory is a separate suite.
 """
 
 import contextlib

@@ -6,6 +6,7 @@ import re
 import pytest
 
 from kubeforge.change import executor
+from kubeforge.commands.transfers import Transfers
 from tests.interruptions import hosting, installer
 from tests.interruptions.operations import OPERATIONS
 from tests.interruptions.sites import run_with_output
@@ -22,7 +23,8 @@ def report_confirmed_plans(patch):
 
     def confirm_and_report(context, plan):
         plan = confirm(context, plan)
-        effects = [plan.effects, *(change.assessed for _, change in plan.changes)]
+        transfers = [change for _, change in plan.changes if isinstance(change, Transfers)]
+        effects = [plan.effects, *(change.chosen.harm.effects for change in transfers)]
         report = {
             "steps": plan.steps,
             "pods": [
