@@ -42,6 +42,7 @@ class AddonStatus(msgspec.Struct, frozen=True, kw_only=True):
     namespace: str = ""
     problem: str = ""
     due: bool = False
+    unready: tuple[waiting.UnreadyObject, ...] = ()
 
 
 async def addon_statuses(api: rest.Client, inventory: model.Inventory) -> tuple[AddonStatus, ...]:
@@ -144,8 +145,14 @@ async def _recorded_addon_status(
         watched_objects += (
             await dry_run.objects_to_await(served_kinds, history[0], namespace) if history else []
         )
-    problem = _unready_summary(await waiting.find_unready(api, watched_objects)) or problem
-    return AddonStatus(name=record.name, source=record.source, namespace=record.namespace, problem=problem)
+    unready = await waiting.find_unready(api, watched_objects)
+    return AddonStatus(
+        name=record.name,
+        source=record.source,
+        namespace=record.namespace,
+        problem=_unready_summary(unready) or problem,
+        unready=tuple(unready),
+    )
 
 
 def _unready_summary(unready_objects: list[waiting.UnreadyObject]) -> str:

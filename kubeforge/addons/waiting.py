@@ -1,5 +1,6 @@
 """Waits for objects to become ready, and explains failures with the status of their pods."""
 
+import shlex
 from collections.abc import Callable, Iterable, Sequence
 
 import msgspec
@@ -28,6 +29,11 @@ class UnreadyObject(msgspec.Struct, frozen=True):
 
     def __str__(self) -> str:
         return f"{self.key}: {self.reason}"
+
+    @property
+    def describe_command(self) -> str:
+        namespace = ["-n", self.key.namespace] if self.key.namespace else []
+        return shlex.join(["kubectl", "describe", self.key.kind.lower(), self.key.name, *namespace])
 
 
 async def find_unready(api: rest.Client, watched: Iterable[WatchedObject]) -> list[UnreadyObject]:
@@ -85,16 +91,11 @@ def progress_summary(not_ready: Sequence[UnreadyObject]) -> str:
 
 def unready_error(addon: str, not_ready: Sequence[UnreadyObject], problem: str) -> errors.VerifyError:
     """Build an error that names the first few objects, with a kubectl command as its hint."""
-    first_object = not_ready[0]
     details = "; ".join(map(str, not_ready[:_MAX_NAMES_SHOWN]))
     suffix = f" (and {len(not_ready) - _MAX_NAMES_SHOWN} more)" if len(not_ready) > _MAX_NAMES_SHOWN else ""
-    namespace_flag = f" -n {first_object.key.namespace}" if first_object.key.namespace else ""
     return errors.VerifyError(
         f"add-on {addon} {problem}: {details}{suffix}",
-        hint=(
-            f"see: kubectl describe {first_object.key.kind.lower()} {first_object.key.name}{namespace_flag}; "
-            "then: kubeforge up"
-        ),
+        hint=f"see: {not_ready[0].describe_command}; then: kubeforge up",
     )
 
 

@@ -1,5 +1,7 @@
 """`kubeforge status`: machines, nodes, services and add-ons as they are now."""
 
+from collections.abc import Sequence
+
 import typer
 from rich import table, text
 
@@ -7,12 +9,20 @@ from kubeforge import errors
 from kubeforge.addons import report
 from kubeforge.cli import common, output, version
 from kubeforge.pki import expiry_report
-from kubeforge.status import cluster_status
+from kubeforge.status import cluster_status, diagnosis, observation
 from kubeforge.status import machine_status as services
+from kubeforge.status.problems import Problem, Severity
 
 EXIT_UNHEALTHY = 8
 """Exit code when something does not work, the same as verify's."""
 EXPIRY_WARNING_PERIOD = expiry_report.WARNING_PERIOD
+_MAX_WORKLOADS = 20
+_LABELS = {
+    Severity.ERROR: ("", "red"),
+    Severity.WORKLOAD: ("Workload: ", "yellow"),
+    Severity.WARNING: ("Warning: ", ""),
+    Severity.NOTICE: ("", ""),
+}
 
 
 def status(inventory: common.InventoryOption = None, form: output.Option = output.Format.TEXT) -> None:
@@ -25,16 +35,36 @@ def status(inventory: common.InventoryOption = None, form: output.Option = outpu
     except errors.StateError as error:
         console = common.stderr if form is output.Format.JSON else common.console
         console.print(f"{error.message} ({error.hint})", markup=False, soft_wrap=True)
-    result = cluster_status.collect_status(cluster_inventory, state, common.now())
+    now = common.now()
+    result = cluster_status.collect_status(cluster_inventory, state, now)
+    found = diagnosis.find_problems(result.api.objects, now, result)
     if form is output.Format.JSON:
-        output.print_json(cluster_status.status_document(result))
+        output.print_json(cluster_status.status_document(result, now))
     else:
-        _print_status(result)
-    if not result.is_healthy:
+        _print_status(result, found)
+    if not diagnosis.is_healthy(found):
         raise typer.Exit(EXIT_UNHEALTHY)
 
 
-def _print_status(result: cluster_status.Status) -> None:
+def print_problems(found: Sequence[Problem], severity: Severity) -> None:
+    """Print the problems of one severity, each with what it affects and its remedy."""
+    label, style = _LABELS[severity]
+    selected = [problem for problem in found if problem.severity is severity]
+    shown = selected[:_MAX_WORKLOADS] if severity is Severity.WORKLOAD else selected
+    for problem in shown:
+        if severity in (Severity.WARNING, Severity.NOTICE):
+            common.print_lines([f"{label}{problem.cause} {problem.remedy}".rstrip()])
+            continue
+        common.console.print(label + problem.cause, style=style, soft_wrap=True)
+        common.print_lines(
+            f"  {'' if index else 'affects':9}{item}" for index, item in enumerate(problem.shown_affects)
+        )
+        common.print_lines([f"  {'remedy':9}{problem.remedy}"] if problem.remedy else [])
+    if hidden := len(selected) - len(shown):
+        common.print_lines([f"{hidden} more workloads have problems. See: kubeforge status -o json"])
+
+
+def _print_status(result: observation.Status, found: Sequence[Problem]) -> None:
     inventory, api = result.inventory, result.api
     common.print_lines(
         [
@@ -42,8 +72,8 @@ def _print_status(result: cluster_status.Status) -> None:
             (f"Cluster {inventory.settings.name}: API {inventory.api_url} {api.problem or 'is available'}"),
         ]
     )
-    for line in (*result.causes, *result.etcd, *result.problems):
-        common.console.print(line, style="red", markup=False, soft_wrap=True)
+    print_problems(found, Severity.ERROR)
+    print_problems(found, Severity.WORKLOAD)
     tables = [_machine_table(result)]
     tables += [_addon_table(api.addons)] if api.addons else []
     for view in (*tables, _expiry_table(result.machines, api)):
@@ -54,10 +84,11 @@ def _print_status(result: cluster_status.Status) -> None:
             components = ", ".join(f"{component} {number}" for component, number in machine.upstream.items())
             common.print_lines([f"{name} runs upstream's {components}."])
     common.print_lines(result.notes)
-    common.print_lines(f"Warning: {warning}" for warning in result.warnings)
+    print_problems(found, Severity.WARNING)
+    print_problems(found, Severity.NOTICE)
 
 
-def _machine_table(status: cluster_status.Status) -> table.Table:
+def _machine_table(status: observation.Status) -> table.Table:
     output_table = table.Table(box=None, header_style="bold", pad_edge=False)
     for heading in ("MACHINE", "ADDRESS", "ROLE", "NODE", "VERSION", "RELEASE", "SERVICES"):
         output_table.add_column(heading, no_wrap=True)
@@ -89,7 +120,7 @@ def _addon_table(rows: tuple[report.AddonStatus, ...]) -> table.Table:
     return output_table
 
 
-def _expiry_table(statuses: dict[str, services.MachineStatus], api: cluster_status.ApiStatus) -> table.Table:
+def _expiry_table(statuses: dict[str, services.MachineStatus], api: observation.ApiStatus) -> table.Table:
     """Build the expiry table. It shows only the earliest of each kind, as there may be hundreds."""
     expiries = sorted(expiry for machine in statuses.values() for expiry in machine.endings)
     user_expiries = sorted(

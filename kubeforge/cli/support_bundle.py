@@ -68,7 +68,7 @@ def _collect_bundle_files(
     if state.super_admin_kubeconfig.exists():
         common.print_lines(["Collecting the cluster's status"])
         status = cluster_status.collect_status(inventory, state, common.now())
-        yield "status.json", output.encode(cluster_status.status_document(status))
+        yield "status.json", output.encode(cluster_status.status_document(status, common.now()))
         yield from sources.collect_cluster_files(state)
 
     def collect(machine: model.Machine) -> list[sources.File]:

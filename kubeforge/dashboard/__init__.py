@@ -1,4 +1,4 @@
 """The local web server of `kubeforge dashboard` and the data that it shows.
 
-Uses: backups, commands, inventory, membership, pki, providers, state, status, users, volumes.
+Uses: backups, commands, inventory, membership, state, status, users.
 """

@@ -17,18 +17,14 @@ from control_plane.client import config, rest
 from control_plane.client.informer import SharedInformerFactory
 from control_plane.services.cluster_autoscaler import messages
 from kubeforge import api_session, errors, terminal, vault_values, waiting
-from kubeforge.backups import health as backup_health
 from kubeforge.backups import record
 from kubeforge.commands import plan
-from kubeforge.dashboard import alerts, pending, rows
+from kubeforge.dashboard import rows
 from kubeforge.inventory import members, model
 from kubeforge.membership import removal_plan
-from kubeforge.providers import provisioning
-from kubeforge.state import journal
 from kubeforge.state import local as states
-from kubeforge.status import machine_status
+from kubeforge.status import cluster_objects, cluster_status, diagnosis, node_fit, observation
 from kubeforge.users import tokens
-from kubeforge.volumes import listing as volume_listing
 
 HEALTH_POLL_SECONDS = 5.0
 """Seconds between API health checks."""
@@ -86,15 +82,15 @@ class Cluster:
         self._certificate_rows: list[rows.Row] = []
         self._user_credentials: list[rows.Row] = []
         self._backup_row: rows.Row = {}
-        self._volume_backups: rows.Row = {}
-        self._scheduled_backups: backup_health.Report | None = None
+        self._status: observation.Status | None = None
+        self._related_objects = cluster_objects.Objects()
         self._pending_pod_reasons = messages.Reasons()
         self._cached_key, self._cached_snapshot = (0, 0), b""
         self._tasks: set[asyncio.Task[None]] = set()
 
     async def run(self) -> None:
         """Runs until cancelled."""
-        filters = pending.PendingReasonsClient(self._kubeconfig)
+        filters = node_fit.PendingReasonsClient(self._kubeconfig)
         try:
             async with api_session.connect(self._api_target, api_session.Patience.BRIEF) as api:
                 informers = SharedInformerFactory(api)
@@ -116,7 +112,7 @@ class Cluster:
                     )
                     group.create_task(self._run_periodically(MACHINE_POLL_SECONDS, self._poll_machines))
                     group.create_task(
-                        self._run_periodically(MACHINE_POLL_SECONDS, lambda: self._poll_volumes(api))
+                        self._run_periodically(SAMPLE_SECONDS, lambda: self._poll_related_objects(api))
                     )
         finally:
             await filters.close()
@@ -164,22 +160,14 @@ class Cluster:
             for credential in credentials
         ]
         self._backup_row = msgspec.to_builtins(last_backup) if last_backup else {}
-        self._backup_row |= self._volume_backups
 
-    async def _poll_volumes(self, api: rest.Client) -> None:
-        """Ask the backup target for the volumes' copies, as `kubeforge status` does."""
-        if self._installation is None or not (settings := self._installation[0].settings).backup.volumes:
-            return
+    async def _poll_related_objects(self, api: rest.Client) -> None:
+        """Read the volumes and workloads that explain the problems of nodes and pods."""
         try:
-            objects, now = await volume_listing.read_objects(api, settings), rows.to_datetime(time.time())
-            found = await asyncio.to_thread(volume_listing.with_copies, *self._installation, objects, now)
-        except rest.Unavailable, api_errors.StatusError, errors.KubeforgeError:
+            found = await cluster_objects.read_related(api, self._listers["nodes"](), self._listers["pods"]())
+        except rest.Unavailable, api_errors.StatusError:
             return  # The other polls report that.
-        self._volume_backups = {
-            "volumes": msgspec.to_builtins(found.volumes),
-            "warnings": [*found.warnings, *volume_listing.problems(found.volumes)],
-        }
-        self._backup_row |= self._volume_backups
+        self._related_objects = cluster_objects.Objects(pvs=found.pvs, refusals=found.refusals)
         self._bump_revision()
 
     async def _sample_usage(self, api: rest.Client) -> None:
@@ -195,29 +183,26 @@ class Cluster:
         self._usage_samples.append((time.time(), usages[0]))
         self._bump_revision()
 
-    async def _explain_pending_pods(self, filters: pending.PendingReasonsClient) -> None:
-        has_pending_pods = any(
-            not pod_object["spec"].get("nodeName") for pod_object in self._listers["pods"]()
-        )
-        reasons = await filters.query_pending_reasons() if has_pending_pods else messages.Reasons()
+    async def _explain_pending_pods(self, filters: node_fit.PendingReasonsClient) -> None:
+        reasons = await filters.explain(self._listers["pods"]())
         if reasons != self._pending_pod_reasons:
             self._pending_pod_reasons = reasons
             self._bump_revision()
 
     async def _poll_machines(self) -> None:
-        """Ask all machines over SSH, as `kubeforge status` does."""
+        """Run the checks of `kubeforge status`, which ask all machines over SSH."""
         if self._installation is None:
             return
-        inventory, state = self._installation
         try:
-            connected_inventory = provisioning.with_connections(inventory, state)
+            self._status = await asyncio.to_thread(
+                cluster_status.collect_status,
+                *self._installation,
+                rows.to_datetime(time.time()),
+                lists_pods=False,
+            )
         except errors.KubeforgeError:
             return
-        statuses = await asyncio.to_thread(machine_status.read_all, connected_inventory, state, limit=16)
-        releases = {name: status.release for name, status in statuses.items() if not status.problem}
-        self._scheduled_backups = await asyncio.to_thread(
-            backup_health.check, connected_inventory, state, releases
-        )
+        statuses = self._status.machines
         self._machine_rows = {
             name: {
                 "problem": reported_status.problem,
@@ -322,18 +307,24 @@ class Cluster:
         names = [node["name"] for node in nodes]
         differences: list[str] = []
         schedule = ""
-        unfinished: tuple[journal.Entry, ...] = ()
         if self._installation:
             inventory, state = self._installation
-            schedule, unfinished = inventory.settings.backup.schedule, journal.read(state)
+            schedule = inventory.settings.backup.schedule
             if self._informers_synced:
                 differences += removal_plan.membership_differences(inventory, members.read(state), names)
         backup = self._backup_row
-        if report := self._scheduled_backups:
+        if self._status:
+            report = self._status.backups
             backup = (
                 backup | {"known": True, "problems": report.problems} | msgspec.to_builtins(report.last or {})
             )
             backup["proofs"] = msgspec.to_builtins(report.proofs)
+            if self._status.inventory.settings.backup.volumes:
+                backup["volumes"] = msgspec.to_builtins(self._status.volumes)
+        objects = msgspec.structs.replace(
+            self._related_objects, nodes=node_objects, pods=self._listers.get("pods", list)()
+        )
+        problems = diagnosis.find_problems(objects, rows.to_datetime(now), self._status)
         certificates = [*self._certificate_rows, *self._user_credentials]
         return {
             "revision": self.revision,
@@ -352,9 +343,7 @@ class Cluster:
             "backup": backup | {"schedule": schedule},
             "differences": differences,
             "comparison": self.plan_status,
-            "attention": alerts.build_alerts(
-                nodes, pods, self._machine_rows, certificates, backup, differences, now, unfinished
-            ),
+            "attention": list(map(rows.problem_row, problems)),
         }
 
     def load(self, after: float) -> bytes:

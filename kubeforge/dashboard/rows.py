@@ -12,6 +12,7 @@ from typing import Any
 
 from control_plane.api import quantity
 from control_plane.api.meta import Object, labels_of, name_of
+from kubeforge.status.problems import Problem, Severity
 
 type Row = dict[str, Any]
 _TRANSITIONAL_STATES = ("ContainerCreating", "PodInitializing", "Pending", "Terminating")
@@ -224,6 +225,16 @@ def node_row(obj: Object, pods: Sequence[Row], usage: tuple[float, float] | None
         "uses": list(usage) if usage else None,
         "pods": len(running_pods),
         "room": quantity.value(allocatable.get("pods") or 0),
+    }
+
+
+def problem_row(problem: Problem) -> Row:
+    return {
+        "tone": "bad" if problem.severity is Severity.ERROR else "warn",
+        "text": problem.cause,
+        "affects": problem.shown_affects,
+        "remedy": problem.remedy,
+        "page": problem.topic,
     }
 
 

@@ -14,7 +14,7 @@ _COMPONENTS_OF_PHASE = {
     "etcd": ("etcd", ("etcd",)),
     "node": ("cluster", ("kubelet", "kube-proxy")),
 }
-_REFUSED_COMMAND = re.compile(r"\bkubeforge (?!adopt|backup|logs|state|status|support-bundle)[a-z]")
+_REFUSED_COMMAND = re.compile(r"\bkubeforge (?!adopt|backup|logs|ssh|state|status|support-bundle)[a-z]")
 
 
 class Progress(msgspec.Struct, frozen=True):
@@ -62,6 +62,11 @@ def next_step(inventory: model.Inventory, progress: Progress) -> str:
         f"The adoption is open, and previous components still run on {', '.join(names)}. "
         "Continue it with `kubeforge adopt`, or go back with `kubeforge adopt --undo`."
     )
+
+
+def allowed_advice(remedy: str) -> str:
+    """Return the sentences of a remedy that advise no command which an open adoption refuses."""
+    return " ".join(text for text in re.split(r"(?<=\.) ", remedy) if not _REFUSED_COMMAND.search(text))
 
 
 def without_refused_advice(lines: Iterable[str]) -> tuple[str, ...]:

@@ -6,15 +6,14 @@ from typing import Any
 
 import msgspec
 
+from control_plane.api import resources
 from control_plane.client import rest
-from control_plane.lib.datastore_files import record
 from kubeforge import __version__, api_session, errors, fan_out, waiting
 from kubeforge.addons import dns_policies, report
 from kubeforge.backups import etcd_health
 from kubeforge.backups import health as backup_health
 from kubeforge.backups import record as backups
 from kubeforge.backups.partial import lost_addons
-from kubeforge.effects import stranded_pods
 from kubeforge.health import (
     features,
     functions,
@@ -33,7 +32,16 @@ from kubeforge.software.base_tree import locks
 from kubeforge.software.bundle import cpython
 from kubeforge.state import journal
 from kubeforge.state import local as states
-from kubeforge.status import adoption_status, diagnosis, failed_pods, machine_status
+from kubeforge.status import (
+    adoption_status,
+    cluster_objects,
+    diagnosis,
+    failed_pods,
+    machine_status,
+    problems,
+)
+from kubeforge.status.observation import ApiStatus, Status
+from kubeforge.status.problems import Severity
 from kubeforge.users import tokens
 from kubeforge.volumes import listing as volume_listing
 
@@ -43,76 +51,20 @@ STARTUP_GRACE_SECONDS = 30.0
 _FAILOVER_SECONDS = 3.0
 
 
-class ApiStatus(msgspec.Struct, frozen=True):
-    """What the API server reports. `problem` says why it reports nothing."""
+def collect_status(
+    inventory: model.Inventory, state: states.ClusterState, now: datetime.datetime, *, lists_pods: bool = True
+) -> Status:
+    """Ask all machines and the API server. What does not respond is part of the result, not an error.
 
-    nodes: tuple[verify.NodeInfo, ...] = ()
-    credentials: tuple[tokens.Credential, ...] = ()
-    backup: record.Record | None = None
-    addons: tuple[report.AddonStatus, ...] = ()
-    problem: str = ""
-    stranded: stranded_pods.StrandedPods = stranded_pods.StrandedPods()
-    warnings: tuple[str, ...] = ()
-    expectations: features.Expectations = features.Expectations()
-    volumes: volume_listing.Objects = volume_listing.Objects()
-    addon_gaps: tuple[lost_addons.Gap, ...] = ()
-
-
-class Status(msgspec.Struct, frozen=True, kw_only=True):
-    """A cluster at one moment. `etcd` lists etcd's problems; `notes` cover backups and pending changes.
-
-    `causes`, such as expired certificates, explain other failures. `problems` are those of services and
-    nodes, and name the `unfinished` work. `warnings` do not make the cluster unhealthy.
+    A caller that watches the pods itself needs no list of them.
     """
-
-    inventory: model.Inventory
-    machines: dict[str, machine_status.MachineStatus]
-    api: ApiStatus
-    etcd: tuple[str, ...]
-    notes: tuple[str, ...]
-    warnings: tuple[str, ...] = ()
-    causes: tuple[str, ...] = ()
-    problems: tuple[str, ...] = ()
-    services: dict[str, service_health.Report] = {}
-    unfinished: tuple[journal.Entry, ...] = ()
-    volumes: tuple[volume_listing.Volume, ...] = ()
-    backups: backup_health.Report = backup_health.Report()
-
-    @property
-    def nodes(self) -> dict[str, verify.NodeInfo]:
-        return {node.name: node for node in self.api.nodes}
-
-    def failing_services(self, machine: str) -> dict[str, str]:
-        """Return the problems of a machine's services that run but do not do their job, by unit."""
-        services = self.services.get(machine, service_health.Report()).services
-        return {
-            unit: service.problem for unit, service in services.items() if service.running and service.problem
-        }
-
-    @property
-    def is_healthy(self) -> bool:
-        return not (
-            self.api.problem
-            or self.etcd
-            or any(report.etcd_disk for report in self.services.values())
-            or self.problems
-            or any(machine.problem or machine.down or machine.datastore for machine in self.machines.values())
-            or any(
-                addon.problem and not addon.due and addon.source != report.BUILTIN_SOURCE
-                for addon in self.api.addons
-            )
-            or any(not node.ready for node in self.api.nodes)
-            or len(self.api.nodes) < len(self.inventory.cluster)
-        )
-
-
-def collect_status(inventory: model.Inventory, state: states.ClusterState, now: datetime.datetime) -> Status:
-    """Ask all machines and the API server. What does not respond is part of the result, not an error."""
     connected_inventory = provisioning.with_connections(inventory, state)
     statuses = machine_status.read_all(connected_inventory, state, limit=_MAX_CONNECTIONS)
     try:
         api = api_session.run(
-            state, lambda client: _ask(client, inventory, now), patience=api_session.Patience.BRIEF
+            state,
+            lambda client: _ask(client, inventory, now, lists_pods),
+            patience=api_session.Patience.BRIEF,
         )
     except api_session.ApiError as error:
         problem = (
@@ -137,85 +89,68 @@ def collect_status(inventory: model.Inventory, state: states.ClusterState, now: 
         if finding.check != "backup-schedule" or finding.machine not in backup_report.unchecked
     ]
     expiries = [expiry for machine in statuses.values() for expiry in machine.endings]
-    expired_certs = tuple(
-        diagnosis.expired_certificates([*expiries, *expiry_report.admin_certificate_expiry(state)], now)
+    has_known_cause = any(report.etcd_disk for report in services.values()) or bool(
+        expiry_report.expired_etcd_certificates(expiries, now)
     )
-    full_disks = tuple(diagnosis.full_etcd_disks(services))
-    datastore_problems = tuple(diagnosis.datastore_problems(statuses))
-    has_known_cause = bool(full_disks or expiry_report.expired_etcd_certificates(expiries, now))
     members_health = {machine.name: statuses[machine.name].etcd for machine in connected_inventory.etcd}
-    etcd = tuple(etcd_health.etcd_health_problems(members_health, has_known_cause=has_known_cause))
-    problems = (
-        []
-        if datastore_problems or (api.problem and (has_known_cause or etcd))
-        else list(diagnosis.service_problems(services, has_api=not api.problem))
-    )
-    if not api.problem:
-        problems += diagnosis.node_problems(inventory, {node.name: node for node in api.nodes})
-        problems += api.stranded.problems
-        problems += (str(finding) for finding in findings if not finding.is_warning)
-        problems += _csi_driver_problems(inventory, api)
-        problems += map(str, lost_addons.find_losses(inventory, state, api.addon_gaps))
     running, down = applied.as_applied(inventory, state), statuses.keys() - reachable_names
     copies = volume_listing.with_copies(running, state, api.volumes, now, down)
-    problems += volume_listing.problems(copies.volumes)
     unfinished = journal.read(state)
     # An open adoption waits for the administrator's decision, so it is only a note.
     interrupted = [entry for entry in unfinished if entry.kind != journal.ADOPTION]
     outside = (
         public_ports.Findings() if unfinished else _check_paths(connected_inventory, state, api, services)
     )
-    problems += (*outside.problems, *map(str, interrupted), *last_failure.problems(state))
-    problems += backup_report.problems
+    lost = () if api.problem else lost_addons.find_losses(inventory, state, api.addon_gaps)
+    warnings = (
+        *(() if unfinished else _old_encryption_keys(state)),
+        *_unencrypted_secrets(inventory, state),
+        *copies.warnings,
+        *backup_report.warnings,
+        *end_of_life.end_of_life_warnings(inventory, versions, now.date()),
+        *locks.update_notes(inventory, state, now),
+        *cpython.update_notes(inventory.settings.software, state, now),
+    )
+    notices = (*differences, *(() if unfinished else _partly_applied_inventory(state)))
+    reported = (
+        *map(diagnosis.feature_problem, findings),
+        *problems.from_texts(outside.problems),
+        *problems.from_texts((*lost, *interrupted, *last_failure.problems(state)), topic="maintenance"),
+        *problems.from_texts(backup_report.problems, topic="maintenance"),
+        *(() if interrupted else diagnosis.unfinished_changes(statuses, services)),
+        *problems.from_texts((*outside.warnings, *api.warnings), Severity.WARNING),
+        *problems.from_texts(warnings, Severity.WARNING, "maintenance"),
+        *problems.from_texts(notices, Severity.NOTICE, "inventory"),
+    )
+    notes = (
+        *backup_report.notes,
+        *_backup_status_lines(api),
+        *volume_listing.last_copy_lines(copies.volumes, running.settings.backup),
+        *(
+            [adoption_status.next_step(inventory, progress)]
+            if progress
+            else _unverified_kubelets(inventory, state)
+        ),
+    )
     status = Status(
         inventory=connected_inventory,
         machines=statuses,
         api=api,
-        etcd=etcd,
-        causes=(*expired_certs, *full_disks, *datastore_problems),
-        problems=tuple(problems),
+        etcd=tuple(etcd_health.etcd_health_problems(members_health, has_known_cause=has_known_cause)),
+        notes=notes,
+        reported=reported,
+        expiries=(*expiries, *expiry_report.admin_certificate_expiry(state)),
         services=services,
         unfinished=unfinished,
         volumes=copies.volumes,
         backups=backup_report,
-        notes=(
-            *backup_report.notes,
-            *_backup_status_lines(api),
-            *volume_listing.last_copy_lines(copies.volumes, running.settings.backup),
-            *differences,
-            *(() if unfinished else _partly_applied_inventory(state)),
-            *(
-                [adoption_status.next_step(inventory, progress)]
-                if progress
-                else _unverified_kubelets(inventory, state)
-            ),
-        ),
-        warnings=(
-            *(() if interrupted else diagnosis.unfinished_changes(statuses, services)),
-            *(
-                f"The services of {name} were not checked: {report.error}"
-                for name, report in services.items()
-                if report.error
-            ),
-            *(() if unfinished else _old_encryption_keys(state)),
-            *_unencrypted_secrets(inventory, state),
-            *(str(finding) for finding in findings if finding.is_warning),
-            *outside.warnings,
-            *api.stranded.warnings,
-            *api.warnings,
-            *copies.warnings,
-            *backup_report.warnings,
-            *end_of_life.end_of_life_warnings(inventory, versions, now.date()),
-            *locks.update_notes(inventory, state, now),
-            *cpython.update_notes(inventory.settings.software, state, now),
-        ),
+        is_being_adopted=progress is not None,
     )
     return _without_refused_advice(status) if progress else status
 
 
 def _without_refused_advice(status: Status) -> Status:
     """Return the status of an open adoption, which refuses most of the usual remedies."""
-    fields = ("etcd", "causes", "problems", "notes", "warnings")
     addons = tuple(
         msgspec.structs.replace(addon, problem=adoption_status.without_refused_advice([addon.problem])[0])
         for addon in status.api.addons
@@ -223,7 +158,8 @@ def _without_refused_advice(status: Status) -> Status:
     return msgspec.structs.replace(
         status,
         api=msgspec.structs.replace(status.api, addons=addons),
-        **{field: adoption_status.without_refused_advice(getattr(status, field)) for field in fields},
+        etcd=adoption_status.without_refused_advice(status.etcd),
+        notes=adoption_status.without_refused_advice(status.notes),
     )
 
 
@@ -319,24 +255,22 @@ def _without_pending_edits(
     return [item for item in findings if features.is_same_check(item, inventory, applied_inventory)]
 
 
-def _csi_driver_problems(inventory: model.Inventory, api: ApiStatus) -> Iterator[str]:
-    """Unlike the other built-in add-ons, the cloud's driver has no service that a machine reports on."""
-    for addon in api.addons:
-        is_driver = (addon.name, addon.source) == ("csi-driver", report.BUILTIN_SOURCE)
-        if is_driver and addon.problem and addon.name not in inventory.settings.upgrade.skip_checks:
-            yield f"In the cloud, {functions.describe_failure(addon.name, addon.problem)}"
-
-
-async def _ask(api: rest.Client, inventory: model.Inventory, now: datetime.datetime) -> ApiStatus:
+async def _ask(
+    api: rest.Client, inventory: model.Inventory, now: datetime.datetime, lists_pods: bool = True
+) -> ApiStatus:
     credentials = await tokens.list_credentials(api, now)
     rows = await report.addon_statuses(api, inventory)
+    nodes = (await api.list(resources.NODES)).items
     return ApiStatus(
-        await verify.list_nodes(api),
+        tuple(map(verify.node_info, nodes)),
         credentials,
         await backups.read_manual_backup(api),
         rows,
-        stranded=await stranded_pods.find(api),
-        warnings=(*await dns_policies.find_warnings(api, inventory), *await failed_pods.find_warnings(api)),
+        objects=await cluster_objects.read(api, nodes)
+        if lists_pods
+        else cluster_objects.Objects(nodes=nodes),
+        failed_pods=tuple(await failed_pods.find(api)),
+        warnings=tuple(await dns_policies.find_warnings(api, inventory)),
         expectations=await features.read_expectations(api, inventory),
         volumes=await volume_listing.read_objects(api, inventory.settings),
         addon_gaps=tuple(await lost_addons.find_gaps(api, [item.name for item in inventory.settings.addons])),
@@ -372,16 +306,25 @@ def _backup_status_lines(api: ApiStatus) -> Iterator[str]:
         yield f"Last manual backup: {api.backup.time} by {api.backup.operator}, {api.backup.file}"
 
 
-def status_document(status: Status) -> dict[str, Any]:
+def status_document(status: Status, now: datetime.datetime) -> dict[str, Any]:
     """Return what `status -o json` prints. Scripts rely on these fields; see docs/troubleshooting.md."""
     inventory, api, nodes = status.inventory, status.api, status.nodes
+    found = diagnosis.find_problems(api.objects, now, status)
+
+    def texts(*severities: Severity) -> list[str]:
+        return [str(problem) for problem in found if problem.severity in severities]
+
     return {
         "cluster": inventory.settings.name,
         "kubeforge_version": __version__,
-        "healthy": status.is_healthy,
+        "healthy": not texts(Severity.ERROR),
         "api": {"url": inventory.api_url, "available": not api.problem, "problem": api.problem},
         "etcd": {"problems": status.etcd},
-        "problems": (*status.causes, *status.etcd, *status.problems),
+        "problems": texts(Severity.ERROR),
+        "findings": [
+            {"severity": item.severity, "cause": item.cause, "affects": item.affects, "remedy": item.remedy}
+            for item in found
+        ],
         "machines": [
             _machine_document(machine, status.machines[machine.name], nodes.get(machine.name))
             | {"services_failing": status.failing_services(machine.name)}
@@ -409,8 +352,8 @@ def status_document(status: Status) -> dict[str, Any]:
             }
             for entry in status.unfinished
         ],
-        "notes": status.notes,
-        "warnings": status.warnings,
+        "notes": [*status.notes, *texts(Severity.NOTICE)],
+        "warnings": texts(Severity.WORKLOAD, Severity.WARNING),
     }
 
 

@@ -19,6 +19,7 @@ from kubeforge.state import identity
 from kubeforge.state import local as states
 from kubeforge.status import adoption_status
 
+BGP_PREFIX = "BGP to "
 _READ_RELEASE_COMMAND = t"cat /etc/kubeforge/machine.json 2>/dev/null | tr -d '\\n'; echo"
 
 _BGP_SESSIONS_COMMAND = (
@@ -66,7 +67,7 @@ def read(inventory: model.Inventory, machine: model.Machine, state: states.Clust
     )
     release_line = lines[len(units)] if len(lines) > len(units) else ""
     return MachineStatus(
-        down=(*inactive_units, *(f"BGP to {peer}" for peer in down_bgp_peers(lines))),
+        down=(*inactive_units, *(BGP_PREFIX + peer for peer in down_bgp_peers(lines))),
         count=len(units) - len(inactive_units),
         release=identity.parse_release(release_line),
         endings=tuple(expiry_report.read(machine.name, lines)),

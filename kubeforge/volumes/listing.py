@@ -166,16 +166,6 @@ def _problem(
     return ""
 
 
-def problems(volumes: Sequence[Volume]) -> Iterator[str]:
-    failing = [volume for volume in volumes if volume.problem]
-    for volume in failing[:_MAX_LINES]:
-        yield f"The backup of {volume.title} on {volume.node} {volume.problem}"
-    if failing[_MAX_LINES:]:
-        yield f"{len(failing) - _MAX_LINES} more volumes have backup problems. See: kubeforge volumes list"
-    if failing:
-        yield "To copy the volumes now, run: kubeforge volumes backup"
-
-
 def last_copy_lines(volumes: Sequence[Volume], settings: backups.BackupSettings) -> Iterator[str]:
     """Name the volumes that have no copy, and then those with the oldest copies."""
     if not settings.volumes:

@@ -237,10 +237,10 @@ def test_control_plane_grows_to_five_with_workers_and_shrinks_to_three(
     _write_inventory(cluster, machines.inventory(*_CONTROL_PLANE, "w1:cp", "w2:cp"))
     output = cluster.kubeforge("status", expect=8).stdout
     assert (
-        "w1 leaves and rejoins: its role changed from workers to control_plane, etcd; `kubeforge up`"
+        "w1 leaves and rejoins: its role changed from workers to control_plane, etcd. `kubeforge up`"
         in output
     )
-    assert "w2 is in the inventory but not in the cluster; `kubeforge up`" in output
+    assert "w2 is in the inventory but not in the cluster. `kubeforge up`" in output
     cluster.kubeforge("up", "--yes", seconds=ROLLOUT_SECONDS)
     assert _control_plane_node_names(cluster) == [*_CONTROL_PLANE, "w1", "w2"]
 

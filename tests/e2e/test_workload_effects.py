@@ -73,7 +73,9 @@ def test_first_worker_does_not_strand_pods_with_local_volumes(cluster: Cluster) 
     run(cluster, "up", "--allow-downtime")
     cluster.kubectl("delete", "pod", "db-0", "-n", SHOP)
     eventually(lambda: "Pending" in cluster.kubectl("get", "pods", "-n", SHOP), what="a new pod")
-    assert "Pod shop/db-0 is Pending: its local volume data-db-0" in run(cluster, "status", expect=8)
+    assert "db in the namespace shop is Pending: its local volume data-db-0" in run(
+        cluster, "status", expect=8
+    )
 
     edit(
         cluster,

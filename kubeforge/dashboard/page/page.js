@@ -132,7 +132,8 @@ const draw = {
       }
       const most = chosen.all.attention ? 500 : 9;
       rest(more, "attention", data.attention.length - most);
-      if (data.attention.length) fill(matters, data.attention.slice(0, most), (one) => one.text + one.page, (one) => make("li", {}, make("a", { href: `#${one.page}` }, tone(one.tone, one.text))));
+      if (data.attention.length) fill(matters, data.attention.slice(0, most), (one) => one.text + one.page, (one) => make("li", {}, make("a", { href: `#${one.page}` }, tone(one.tone, [one.text])),
+        one.affects.length > 0 && make("p", { class: "soft" }, `Affects: ${one.affects.join("; ")}`), one.remedy && make("p", {}, words(one.remedy))));
       else fill(matters, [data.loaded], String, () => make("li", { class: "well" }, tone("ok", data.loaded ? "No problems found." : "Loading the cluster ...")));
       const byNode = new Map(nodes.map((node) => [node.name, []]));
       for (const pod of pods) byNode.get(pod.node)?.push(pod);

@@ -34,10 +34,10 @@ def test_failed_pods_are_counted_by_workload_and_explained(tmp_path, monkeypatch
     with launch.start(launch.Options()) as cluster:
         site = Site(cluster, tmp_path, "shop")
         site.call(leave_pods)
-        forged, deployment, cron_job = site.call(failed_pods.find_warnings)
+        forged, deployment, cron_job = map(str, site.call(failed_pods.find))
     assert deployment.startswith("Deployment web in the namespace shop left 5 failed pods")
     assert cron_job.startswith("CronJob report in the namespace shop left 4 failed pods")
     assert "Evicted: low on memory" in deployment and "kubectl -n shop delete pods" in deployment
-    assert deployment.endswith('Evicted: low on memory\\"). Run: x"'), "a tenant's text is quoted, and last"
+    assert 'Evicted: low on memory\\"). Run: x" Fix' in deployment, "a tenant's text is quoted"
     assert forged.startswith("An owner with an invalid name in the namespace shop left 6 failed pods")
     assert "nodes" not in forged

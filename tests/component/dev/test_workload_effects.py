@@ -17,10 +17,11 @@ from kubeforge.commands.steps import addons as addon_step
 from kubeforge.config import kubelets, metal
 from kubeforge.consent import Consent
 from kubeforge.dev import launch
-from kubeforge.effects import guard, report, scheduler_filters, snapshot, stranded_pods
+from kubeforge.effects import guard, report, scheduler_filters, snapshot
 from kubeforge.effects.model import Disruption, Effects, Ref, Replacement
 from kubeforge.inventory import model as inventories
 from kubeforge.objects import node_labeling
+from kubeforge.status import cluster_objects, diagnosis, problems
 from kubeforge.workloads import eviction, recovery
 from tests.component.dev.effects_site import FIRST, HOSTNAME, SECOND, Site, machine
 from tests.support.waiting import eventually
@@ -214,16 +215,23 @@ def test_first_worker_puts_local_volumes_at_risk_and_status_names_their_pods(sit
         node = site.items(resources.NODES)[0]
         site.patch(resources.NODES, FIRST, node_labeling.patch(inventory, inventory.machines[0], node))
 
+    def stranded() -> list[problems.Problem]:
+        nodes = site.items(resources.NODES)
+        objects = site.call(lambda api: cluster_objects.read(api, nodes))
+        found = diagnosis.find_problems(objects, datetime.datetime.now(datetime.UTC))
+        return [problem for problem in found if "its local volume" in problem.cause]
+
     apply(grown)
     try:
-        assert site.call(stranded_pods.find) == stranded_pods.StrandedPods()
+        assert not stranded()
         site.delete(resources.PODS, meta.name_of(site.items()[0]))
-        (problem,) = eventually(lambda: site.call(stranded_pods.find).problems, "the Pending pod")
-        assert f"is Pending: its local volume data is on {FIRST}, which has the taint" in problem
+        (problem,) = eventually(stranded, "the Pending pod")
+        assert f"is Pending: its local volume data is on {FIRST}, which has the taint" in problem.cause
+        assert problem.severity is problems.Severity.ERROR
         site.patch(resources.NODES, FIRST, {"spec": {"unschedulable": True}})
         apply(untainted)
-        stranded = site.call(stranded_pods.find)
-        assert not stranded.problems and stranded.warnings[0].endswith("which is cordoned")
+        (problem,) = stranded()
+        assert problem.severity is problems.Severity.WORKLOAD and problem.cause.endswith("which is cordoned.")
     finally:
         site.patch(resources.NODES, FIRST, {"spec": {"unschedulable": None, "taints": None}})
 

@@ -9,7 +9,6 @@ from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 from typing import Any
 
-import msgspec
 import pytest
 
 from control_plane.services.cluster_autoscaler import messages
@@ -17,6 +16,7 @@ from kubeforge.dashboard import cluster, server
 from kubeforge.dev import launch
 from kubeforge.inventory import load
 from kubeforge.state import local as states
+from kubeforge.status import machine_status, observation
 from kubeforge.volumes import holdings, listing
 from tests.support import browser, volume_copies
 
@@ -49,10 +49,12 @@ class FakeLargeCluster(cluster.Cluster):
         volumes = listing.describe(
             pvs, [], load.load(directory / "inventory.yml").settings, volume_copies.NOW, held
         )
-        self._backup_row = {
-            "volumes": msgspec.to_builtins(volumes),
-            "warnings": list(listing.problems(volumes)),
-        }
+        self._status = observation.Status(
+            inventory=load.load(directory / "inventory.yml"),
+            machines={"n0": machine_status.MachineStatus(problem=EVIL)},
+            api=observation.ApiStatus(),
+            volumes=tuple(volumes),
+        )
         self._informers_synced = True
 
 
@@ -141,6 +143,9 @@ async def test_dashboard_renders_thousand_pods_and_escapes_html(url: str, view: 
         view.open(url)
         view.wait("document.getElementById('state')?.textContent === 'live'")
         assert "1000 running" in view.run("document.body.innerText")
+        problem = view.run("document.querySelector('.matters li').innerText")
+        assert f"n0 cannot be reached: {EVIL}" in problem and "Affects: machine n0" in problem
+        assert view.run("document.querySelector('.matters code').textContent") == "kubeforge ssh n0"
         for number, page in enumerate(
             ("nodes", "pods", "pending", "events", "load", "inventory", "maintenance"), 2
         ):

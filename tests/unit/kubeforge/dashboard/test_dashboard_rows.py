@@ -4,8 +4,7 @@ from typing import Any
 
 import pytest
 
-from kubeforge.dashboard import alerts, rows
-from kubeforge.state import journal
+from kubeforge.dashboard import rows
 
 NOW = rows.to_unix_time("2026-12-21T08:00:00Z")
 
@@ -114,64 +113,11 @@ def test_events_of_both_api_styles_are_sorted_newest_first() -> None:
     assert (second["text"], second["count"]) == ("old", 3)
 
 
-def test_alerts_are_sorted_by_severity_and_deduplicated() -> None:
-    crashing = pod({"phase": "Running", **container(waiting={"reason": "CrashLoopBackOff"})}, nodeName="w1")
-    expiring = {"what": "apiserver.crt on cp1", "ends": NOW + 86400, "renewed": False}
-    renewed = {"what": "kubelet.crt on cp1", "ends": NOW + 86400, "renewed": True}
-    result = alerts.build_alerts(
-        nodes=[],
-        pods=[crashing, {**crashing, "name": "web2"}, pod({"phase": "Pending"})],
-        machines={
-            "w1": {"problem": "", "down": ("kubelet", "kube-proxy")},
-            "w2": {"problem": "", "down": ()},
-        },
-        certificates=[expiring, renewed],
-        backup={"known": True},
-        differences=["w3 is new"],
-        now=NOW,
-    )
-    assert [(alert["tone"], alert["text"]) for alert in result] == [
-        ("bad", "w1: kubelet, kube-proxy are down"),
-        ("bad", "shop/2 pods: CrashLoopBackOff"),
-        ("bad", "apiserver.crt on cp1 expires in 1 days"),
-        ("warn", "shop/web cannot be scheduled"),
-        ("warn", "The cluster has no recorded backup"),
-        ("warn", "w3 is new"),
-    ]
-
-
 def test_failed_pods_do_not_count_towards_a_nodes_requests() -> None:
     crashing = pod({"phase": "Running", **container(waiting={"reason": "CrashLoopBackOff"})})
     evicted = pod({"phase": "Failed", "reason": "Evicted"})
     row = rows.node_row({"metadata": {"name": "w1"}, "spec": {}}, [crashing, evicted], None)
     assert (row["pods"], row["asked"]) == (1, [0.25, 1024.0**3])
-
-
-def test_alerts_read_each_pod_a_constant_number_of_times() -> None:
-    reads = 0
-
-    class CountingRow(dict):
-        def __getitem__(self, key):
-            nonlocal reads
-            reads += 1
-            return super().__getitem__(key)
-
-        def __eq__(self, other):
-            return self["name"] == other["name"]
-
-        __hash__ = None
-
-    row = pod({"phase": "Pending"})
-    pending = [CountingRow(row, name=f"p{number}") for number in range(300)]
-    failing = [CountingRow(row, tone="bad", node="w1", namespace=f"n{number}") for number in range(300)]
-    assert len(alerts.build_alerts([], [*pending, *failing], {}, [], {}, [], NOW)) == 301
-    assert reads < 20 * 600
-
-
-def test_unfinished_work_is_an_alert():
-    entry = journal.Entry(kind=journal.REMOVAL, subject="the removal of w2", command="kubeforge remove w2")
-    (alert,) = alerts.build_alerts([], [], {}, [], {}, [], NOW, [entry])
-    assert alert["text"].endswith("Continue it with: kubeforge remove w2")
 
 
 @pytest.mark.parametrize("state", [{"waiting": {"reason": "CrashLoopBackOff"}}, {"running": {}}])
@@ -180,4 +126,3 @@ def test_a_crash_shows_that_it_was_an_oom_kill(state: dict[str, Any]) -> None:
     status["containerStatuses"][0]["lastState"] = {"terminated": {"reason": "OOMKilled", "exitCode": 137}}
     row = pod(status, nodeName="w1", containers=[{"name": "c", "resources": {"limits": {"memory": "64Mi"}}}])
     assert row["why"] == "container c ran out of memory (OOMKilled); its limit is 64Mi"
-    assert [alert["text"].endswith(" after OOMKilled") for alert in alerts._pod_alerts([row])] == [True]

@@ -62,7 +62,7 @@ def status(site: Path, patch: pytest.MonkeyPatch, progress: record.Record, *node
     record.write(state, progress)
     now = datetime.datetime.now(datetime.UTC)
     return cluster_status.status_document(
-        cluster_status.collect_status(load.load(site / "inventory.yml"), state, now)
+        cluster_status.collect_status(load.load(site / "inventory.yml"), state, now), now
     )
 
 

@@ -17,7 +17,7 @@ from kubeforge.inventory import applied, load
 from kubeforge.pki import expiry_report
 from kubeforge.preflight import datastore_state
 from kubeforge.state import local as states
-from kubeforge.status import cluster_status, machine_status
+from kubeforge.status import cluster_objects, cluster_status, machine_status
 from tests.unit.kubeforge.inventories import host_group_yaml, write
 
 NOW = datetime.datetime(2030, 1, 2, tzinfo=datetime.UTC)
@@ -41,7 +41,8 @@ class Cluster:
         if not self.has_api:
             raise rest.Unavailable("refused")
         nodes = [{"metadata": {"name": name}, "status": {"conditions": self.conditions}} for name in NAMES]
-        return cluster_status.ApiStatus(nodes=tuple(map(verify.node_info, nodes)))
+        objects = cluster_objects.Objects(nodes=nodes)
+        return cluster_status.ApiStatus(nodes=tuple(map(verify.node_info, nodes)), objects=objects)
 
     def lose_quorum(self, *expiries: expiry_report.Expiry) -> None:
         self.has_api = False
@@ -50,7 +51,7 @@ class Cluster:
 
     def status(self) -> tuple[bool, str]:
         document = cluster_status.status_document(
-            cluster_status.collect_status(self.inventory, self.state, NOW)
+            cluster_status.collect_status(self.inventory, self.state, NOW), NOW
         )
         return document["healthy"], "\n".join([*document["problems"], *document["warnings"]])
 

@@ -40,13 +40,13 @@ def test_target_decides_which_volumes_lack_their_copy_unless_the_pvc_has_opted_o
     )
     volumes = listing.describe(pvs, [opted_out], SETTINGS, NOW, held)
     missing = "is missing: the target does not have the copy of 2026-12-20 03:00:00 UTC"
-    assert list(listing.problems(volumes))[:-1] == [
-        "The backup of PVC shop/failed on w1 failed at 2026-12-20 04:00:00 UTC: the disk is full",
-        "The backup of PVC shop/late on w1 is overdue: its last copy is 16 h old",
-        "The backup of PVC shop/locked on w1 cannot be decrypted",
-        f"The backup of PVC shop/lost on w1 {missing}",
-        "The backup of PVC shop/never on w1 is overdue: it has no copy",
-        f"The backup of PVC shop/newest-lost on w1 {missing}",
+    assert [f"{volume.pvc} {volume.problem}" for volume in volumes if volume.problem] == [
+        "shop/failed failed at 2026-12-20 04:00:00 UTC: the disk is full",
+        "shop/late is overdue: its last copy is 16 h old",
+        "shop/locked cannot be decrypted",
+        f"shop/lost {missing}",
+        "shop/never is overdue: it has no copy",
+        f"shop/newest-lost {missing}",
     ]
     lines = list(listing.last_copy_lines(volumes, SETTINGS.backup))
     assert lines[:2] == ["No copy yet: PVC shop/new", "No copy, and opted out: PVC shop/off"]
@@ -62,7 +62,7 @@ def test_volumes_are_named_in_one_line_while_backups_are_off() -> None:
     volumes = listing.describe([pv(f"data-{number:02}") for number in range(12)], [], OFF, NOW, holding())
     (line,) = listing.last_copy_lines(volumes, OFF.backup)
     assert "backup.volumes is off: PVC shop/data-00, " in line and "data-09 and 2 more" in line
-    assert not list(listing.problems(volumes))
+    assert not any(volume.problem for volume in volumes)
 
 
 @pytest.mark.parametrize("key", [records.LAST_COPY, records.FAILURE])

@@ -1,4 +1,4 @@
-"""Explains pending pods with the scheduler's filters.
+"""Asks the scheduler's filters why each pending pod does not fit each node.
 
 They run in a subprocess, because the admin package must not import the scheduler.
 """
@@ -6,11 +6,14 @@ They run in a subprocess, because the admin package must not import the schedule
 import asyncio
 import contextlib
 import sys
+from collections.abc import Iterable
 from pathlib import Path
 
 import msgspec
 
+from control_plane.api import meta
 from control_plane.services.cluster_autoscaler import messages
+from kubeforge.status import pending_pods
 
 _TIMEOUT_SECONDS = 30.0
 _MAX_LINE_BYTES = 64 << 20
@@ -23,7 +26,21 @@ class PendingReasonsClient:
         self._kubeconfig = kubeconfig
         self._process: asyncio.subprocess.Process | None = None
 
-    async def query_pending_reasons(self) -> messages.Reasons:
+    async def explain(self, pods: Iterable[meta.Object]) -> messages.Reasons:
+        """Return the reasons of those pods that have no node. It is moot where an untried pod would fit."""
+        obstacles = {
+            meta.uid_of(pod): pending_pods.why_not_tried(pod)
+            for pod in pods
+            if not pod["spec"].get("nodeName")
+        }
+        untried = {uid: f"It {obstacle}" for uid, obstacle in obstacles.items() if obstacle}
+        found = await self._query() if len(untried) < len(obstacles) else messages.Reasons()
+        return messages.Reasons(
+            everywhere=found.everywhere | untried,
+            nodes={uid: reasons for uid, reasons in found.nodes.items() if uid not in untried},
+        )
+
+    async def _query(self) -> messages.Reasons:
         """Return the reasons, or none on failure. The scheduler's own message is shown either way."""
         try:
             async with asyncio.timeout(_TIMEOUT_SECONDS):

@@ -1,0 +1,120 @@
+"""Reads the API objects in which `diagnosis` looks for problems."""
+
+import asyncio
+import datetime
+from collections.abc import Sequence
+
+import msgspec
+
+from control_plane.api import errors as api_errors
+from control_plane.api import meta, resources
+from control_plane.api.meta import Object
+from control_plane.client import rest
+from kubeforge.effects import requirements
+
+_PAGE_SIZE = 1000
+_PARALLEL_READS = 8
+_UNFINISHED = "status.phase!=Succeeded,status.phase!=Failed"
+_POD_CREATORS = {
+    resource.kind: resource
+    for resource in (
+        resources.REPLICA_SETS,
+        resources.REPLICATION_CONTROLLERS,
+        resources.STATEFUL_SETS,
+        resources.DAEMON_SETS,
+        resources.JOBS,
+    )
+}
+
+
+class Refusal(msgspec.Struct, frozen=True):
+    """A workload as it is now, and the last reason why its controller could not create a pod."""
+
+    workload: Object
+    message: str
+    time: datetime.datetime
+
+
+class Objects(msgspec.Struct, frozen=True, kw_only=True):
+    """`pods` may leave out the healthy ones. `pvs` are there only if a node or a pod is in trouble."""
+
+    nodes: Sequence[Object] = ()
+    pods: Sequence[Object] = ()
+    pvs: Sequence[Object] = ()
+    refusals: Sequence[Refusal] = ()
+
+
+async def read(api: rest.Client, nodes: Sequence[Object]) -> Objects:
+    """Raises: rest.Unavailable, api_errors.StatusError."""
+    # No field selector finds a running pod that has crashed, so each page is sifted as it arrives.
+    ready_nodes = {meta.name_of(node) for node in nodes if meta.is_condition_true(node, "Ready")}
+    pods: list[Object] = []
+    token = ""
+    while True:
+        page = await api.list(
+            resources.PODS, field_selector=_UNFINISHED, limit=_PAGE_SIZE, continue_token=token
+        )
+        pods += (pod for pod in page.items if not _is_healthy(pod, ready_nodes))
+        if not (token := page.continue_token):
+            return await read_related(api, nodes, pods)
+
+
+def container_statuses(pod: Object) -> list[Object]:
+    status = pod.get("status") or {}
+    return [*(status.get("initContainerStatuses") or ()), *(status.get("containerStatuses") or ())]
+
+
+def _is_healthy(pod: Object, ready_nodes: set[str]) -> bool:
+    return (
+        pod["spec"].get("nodeName") in ready_nodes
+        and meta.is_condition_true(pod, "Ready")
+        and not meta.is_deleting(pod)
+        and not any(container.get("restartCount") for container in container_statuses(pod))
+    )
+
+
+async def read_related(api: rest.Client, nodes: Sequence[Object], pods: Sequence[Object]) -> Objects:
+    """Add what explains the state of these nodes and pods.
+
+    Raises: rest.Unavailable, api_errors.StatusError.
+    """
+    needs_pvs = not all(meta.is_condition_true(node, "Ready") for node in nodes) or any(
+        not pod["spec"].get("nodeName") and requirements.claim_names(pod) for pod in pods
+    )
+    pvs = (await api.list(resources.PERSISTENT_VOLUMES)).items if needs_pvs else []
+    return Objects(nodes=nodes, pods=pods, pvs=pvs, refusals=await _read_refusals(api))
+
+
+async def _read_refusals(api: rest.Client) -> list[Refusal]:
+    """Only an Event tells of a pod that admission has rejected. Controllers repeat it while they retry."""
+    events = (await api.list(resources.EVENTS, field_selector="reason=FailedCreate")).items
+    newest = {
+        (subject["kind"], meta.namespace_of(event), subject.get("name", "")): event
+        for event in sorted(events, key=_time_of)
+        if (subject := event.get("involvedObject") or {}).get("kind") in _POD_CREATORS
+    }
+    limit = asyncio.Semaphore(_PARALLEL_READS)
+
+    async def read_workload(kind: str, namespace: str, name: str, event: Object) -> Refusal | None:
+        resource = _POD_CREATORS[kind]
+        if not name or name.strip(".") == "" or "/" in name or "%" in name:
+            return None  # Anybody can write an Event.
+        try:
+            async with limit:
+                workload: Object = await api.get(resource, name, namespace)
+        except api_errors.StatusError as error:
+            if api_errors.is_not_found(error):
+                return None
+            raise
+        if meta.uid_of(workload) != event["involvedObject"].get("uid"):
+            return None
+        return Refusal({**workload, "kind": kind}, event.get("message", ""), _time_of(event))
+
+    found = await asyncio.gather(*(read_workload(*key, event) for key, event in newest.items()))
+    return [refusal for refusal in found if refusal]
+
+
+def _time_of(event: Object) -> datetime.datetime:
+    series = event.get("series") or {}
+    stamp = series.get("lastObservedTime") or event.get("lastTimestamp") or event.get("eventTime")
+    return meta.parse_time(stamp or event["metadata"]["creationTimestamp"])

@@ -1,0 +1,154 @@
+"""Finds the workloads whose pods crash, do not start, do not stop, or cannot be created. No I/O."""
+
+import datetime
+from collections.abc import Iterable, Iterator
+
+import msgspec
+
+from control_plane.api import meta
+from control_plane.api.meta import Object
+from kubeforge.effects import model
+from kubeforge.status import cluster_objects, pending_pods, problems
+from kubeforge.status.problems import Problem, Severity
+
+CRASH_PERIOD = datetime.timedelta(minutes=10)
+"""How long a crash counts. After as long, the kubelet resets a container's restart delay."""
+GRACE_PERIOD = datetime.timedelta(seconds=60)
+"""How long a pod may take to become ready, or to disappear after its own grace period."""
+_REFUSAL_PERIOD = datetime.timedelta(minutes=20)
+"""Controllers retry at least every 1,000 seconds."""
+_STARTING_REASONS = (None, "ContainerCreating", "PodInitializing")
+
+
+def find(objects: cluster_objects.Objects, now: datetime.datetime) -> Iterator[Problem]:
+    """Pods on nodes that are not Ready are left to `node_problems`."""
+    for refusal in objects.refusals:
+        yield from _refusal_problem(refusal, now)
+    down = {meta.name_of(node) for node in objects.nodes if not meta.is_condition_true(node, "Ready")}
+    placement = pending_pods.Placement(objects)
+    groups: dict[tuple[str, str, str, Severity], list[tuple[Object, Problem]]] = {}
+    for pod in objects.pods:
+        node = pod["spec"].get("nodeName")
+        if node in down or (pod.get("status") or {}).get("phase") in ("Succeeded", "Failed"):
+            continue
+        try:
+            if meta.is_deleting(pod):
+                problem = _stuck_deletion(pod, now)
+            else:
+                problem = _running_pod_problem(pod, now) if node else placement.explain(pod, now)
+        except model.MALFORMED:
+            problem = _problem("is malformed, and was skipped.", _describe(pod))
+        if problem:
+            subject = problems.owner_of(pod) or f"Pod {meta.name_of(pod)}"
+            # Replicas differ in details, such as their names in a message.
+            key = (meta.namespace_of(pod), subject, problem.cause.partition('"')[0], problem.severity)
+            groups.setdefault(key, []).append((pod, problem))
+    for (namespace, subject, _, _), group in sorted(
+        groups.items(), key=lambda item: (-len(item[1]), item[0])
+    ):
+        problem = group[0][1]
+        if not subject.startswith("Pod "):
+            subject = f"{f'Each of {len(group)} pods' if group[1:] else 'A pod'} of {subject}"
+        yield msgspec.structs.replace(
+            problem,
+            cause=f"{subject} in the namespace {namespace} {problem.cause}",
+            affects=tuple(sorted(f"pod {meta.key_of(pod)}" for pod, _ in group)),
+        )
+
+
+def _problem(cause: str, remedy: str) -> Problem:
+    """`cause` continues a sentence whose subject is the pod."""
+    return Problem(severity=Severity.WORKLOAD, topic="pods", cause=cause, remedy=remedy)
+
+
+def _describe(pod: Object) -> str:
+    return f"See {problems.kubectl(pod, 'describe', 'pod', meta.name_of(pod))}."
+
+
+def _stuck_deletion(pod: Object, now: datetime.datetime) -> Problem | None:
+    """The deletion timestamp is the end of the grace period."""
+    if now - meta.parse_time(pod["metadata"]["deletionTimestamp"]) < GRACE_PERIOD:
+        return None
+    if finalizers := pod["metadata"].get("finalizers"):
+        cause = f"is stuck terminating, with the finalizers {problems.quote(', '.join(finalizers))}."
+        return _problem(cause, f"Repair the controller that removes them. {_describe(pod)}")
+    return _problem("is stuck terminating.", _describe(pod))
+
+
+def _running_pod_problem(pod: Object, now: datetime.datetime) -> Problem | None:
+    spec = pod["spec"]
+    containers = {item["name"]: item for item in (*(spec.get("initContainers") or ()), *spec["containers"])}
+    statuses = [item for item in cluster_objects.container_statuses(pod) if item.get("name") in containers]
+    for status in statuses:
+        if problem := _container_problem(pod, containers[status["name"]], status, now):
+            return problem
+    ready = meta.get_condition(pod, "Ready") or {}
+    since = ready.get("lastTransitionTime") or pod["metadata"]["creationTimestamp"]
+    if ready.get("status") == "True" or now - meta.parse_time(since) < GRACE_PERIOD:
+        return None
+    has_started = (pod.get("status") or {}).get("phase") == "Running"
+    return _problem("runs, but is not ready." if has_started else "has not started.", _describe(pod))
+
+
+def _container_problem(
+    pod: Object, container: Object, status: Object, now: datetime.datetime
+) -> Problem | None:
+    name, state = container["name"], status.get("state") or {}
+    waiting = state.get("waiting") or {}
+    is_in_back_off = waiting.get("reason") == "CrashLoopBackOff"
+    if waiting.get("reason") not in _STARTING_REASONS and not is_in_back_off:
+        reason = ": ".join(filter(None, (waiting["reason"], waiting.get("message"))))
+        return _problem(f"cannot start its container {name}: {problems.quote(reason)}.", _describe(pod))
+    stopped = state.get("terminated") or (status.get("lastState") or {}).get("terminated")
+    if not stopped or not status.get("restartCount"):
+        return None
+    if not is_in_back_off:
+        # A reboot restarts every container once, and an init container that has succeeded is done.
+        is_repeated = status["restartCount"] > 1 or stopped.get("reason") == "OOMKilled"
+        is_crash = stopped.get("exitCode") and stopped.get("reason") not in (
+            "Unknown",
+            "ContainerStatusUnknown",
+        )
+        is_recent = stopped.get("finishedAt") and now - meta.parse_time(stopped["finishedAt"]) < CRASH_PERIOD
+        if not (is_repeated and is_crash and is_recent):
+            return None
+    logs = problems.kubectl(pod, "logs", meta.name_of(pod), "-c", name, "--previous")
+    code = f"exit code {int(stopped.get('exitCode') or 0)}"
+    if stopped.get("reason") != "OOMKilled":
+        return _problem(f"keeps crashing: its container {name} ended with {code}.", f"See why with {logs}.")
+    limit = ((container.get("resources") or {}).get("limits") or {}).get("memory")
+    return _problem(
+        f"crashed: its container {name} ran out of memory (OOMKilled, {code}), "
+        + (f"with a limit of {limit}." if limit else "and has no limit."),
+        f"Raise its memory {'limit' if limit else 'request'}, or see what used the memory with {logs}.",
+    )
+
+
+def _refusal_problem(refusal: cluster_objects.Refusal, now: datetime.datetime) -> Iterable[Problem]:
+    workload = refusal.workload
+    kind, name, spec = workload["kind"], meta.name_of(workload), workload["spec"]
+    status, message = workload.get("status") or {}, refusal.message
+    existing, wanted = status.get("replicas", 0), spec.get("replicas", 1)
+    is_current = now - refusal.time < _REFUSAL_PERIOD
+    if kind in ("ReplicaSet", "ReplicationController"):
+        failure = meta.get_condition(workload, "ReplicaFailure") or {}
+        is_current, message = failure.get("status") == "True", failure.get("message") or message
+    elif kind == "DaemonSet":
+        existing, wanted = status.get("currentNumberScheduled", 0), status.get("desiredNumberScheduled", 0)
+    elif kind == "Job":
+        existing, wanted = status.get("active", 0), spec.get("parallelism", 1)
+        if "completions" in spec:
+            wanted = min(wanted, spec["completions"] - status.get("succeeded", 0))
+        is_finished = any(meta.is_condition_true(workload, end) for end in ("Complete", "Failed"))
+        is_current = is_current and not is_finished and not spec.get("suspend")
+    if is_current and existing < wanted and not meta.is_deleting(workload):
+        subject = problems.owner_of(workload) or f"{kind} {name}"
+        yield Problem(
+            severity=Severity.WORKLOAD,
+            topic="pods",
+            cause=f"{subject} in the namespace {meta.namespace_of(workload)} has {existing} of {wanted} "
+            f"pods, because the API server rejects them: {problems.quote(message)}.",
+            affects=(f"{kind} {meta.key_of(workload)}",),
+            remedy="Change the pod template, or the policy or quota that the message names. "
+            f"See {problems.kubectl(workload, 'describe', kind.lower(), name)}.",
+        )
