@@ -275,7 +275,7 @@ def key_id(key: certificates.PrivateKey) -> str:
 def _jwt_key_id(header: str) -> str:
     """Return the key ID in a JWT header, or an empty string if the text only resembles one."""
     try:
-        decoded_header = msgspec.json.decode(base64.urlsafe_b64decode(header + "=" * (-len(header) % 4)))
+        decoded_header = msgspec.json.decode(base64.b64decode(header, b"-_", padded=False, ignorechars=b""))
     except ValueError, RecursionError:
         return ""
     return str(decoded_header.get("kid", "")) if isinstance(decoded_header, dict) else ""

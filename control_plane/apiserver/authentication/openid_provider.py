@@ -277,7 +277,7 @@ def decode(token: str) -> tuple[Claims, Claims]:
 
 def _decode_jwt_segment(text: str) -> Claims:
     try:
-        data = base64.b64decode(text + "=" * (-len(text) % 4), altchars=b"-_", validate=True)
+        data = base64.b64decode(text.rstrip("="), b"-_", padded=False, ignorechars=b"")
         return msgspec.json.decode(data, type=dict)
     except (binascii.Error, ValueError, msgspec.DecodeError, RecursionError) as error:
         raise InvalidToken(f"oidc: malformed jwt: {error}") from error

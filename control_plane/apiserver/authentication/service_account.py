@@ -282,7 +282,7 @@ def peek_token(token: str) -> tuple[Mapping[str, Any], Mapping[str, Any]]:
         return {}, {}
     try:
         header, payload = (
-            msgspec.json.decode(base64.urlsafe_b64decode(segment + "=" * (-len(segment) % 4)))
+            msgspec.json.decode(base64.b64decode(segment.rstrip("="), b"-_", padded=False, ignorechars=b""))
             for segment in parts[:2]
         )
     except binascii.Error, ValueError, msgspec.DecodeError:

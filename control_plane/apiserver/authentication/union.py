@@ -139,9 +139,7 @@ def websocket_token(headers: Mapping[str, str]) -> str:
         raise errors.unauthorized("missing additional subprotocol")
     encoded_token = tokens[0].removeprefix(_WEBSOCKET_TOKEN)
     try:
-        return base64.b64decode(
-            encoded_token + "=" * (-len(encoded_token) % 4), altchars=b"-_", validate=True
-        ).decode()
+        return base64.b64decode(encoded_token, b"-_", padded=False, ignorechars=b"").decode()
     except ValueError as error:
         raise errors.unauthorized(f"invalid base64.bearer.authorization token encoding: {error}") from error
 

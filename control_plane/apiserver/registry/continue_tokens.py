@@ -63,7 +63,7 @@ def decode_token(token: str, key_prefix: str) -> tuple[str, int]:
     """
     raw = b""
     try:
-        raw = base64.urlsafe_b64decode(token + "=" * (-len(token) % 4))
+        raw = base64.b64decode(token, b"-_", padded=False, ignorechars=b"")
         decoded_token = msgspec.json.decode(raw, type=ContinueToken)
     except (binascii.Error, ValueError, msgspec.DecodeError) as error:
         reason = jsontext.syntax_error(raw) if raw else error

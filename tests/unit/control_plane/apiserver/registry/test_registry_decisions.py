@@ -129,6 +129,14 @@ def test_invalid_continue_tokens_are_rejected(content: bytes) -> None:
     assert raised.value.code == 400
 
 
+@pytest.mark.parametrize("foreign", ["/", "+", "!", "="])
+def test_continue_token_with_a_character_outside_its_alphabet_is_rejected(foreign) -> None:
+    token = base64.urlsafe_b64encode(b'{"v":"meta.k8s.io/v1","rv":1,"start":"ab"}', padded=False).decode()
+    assert continue_tokens.decode_token(token, "/registry/pods/") == ("/registry/pods/ab", 1)
+    with pytest.raises(StatusError, match="continue key is not valid"):
+        continue_tokens.decode_token(token + foreign * 4, "/registry/pods/")
+
+
 def test_expired_continue_token_offers_inconsistent_continuation() -> None:
     error = continue_tokens.expired_error("/registry/pods/default/b\0", "/registry/pods/", True)
     token = error.status["metadata"]["continue"]
