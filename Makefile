@@ -40,7 +40,7 @@ help:  ## lists these targets
 	@{ grep -hE '^[a-z0-9-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*##/\t/'; \
 		awk -F '"' '/^\[/ { name = substr($$0, 2, length($$0) - 2) } /^about = / { print name "\t " $$2 }' tests/suites.toml; } | expand -t 24
 
-# Creates the virtual environment, and installs the requirement in the argument into it.
+# Creates the virtual environment, installs the requirement in the first argument into it, and runs the second.
 define install_venv
 @$(PYTHON) -V | grep -qF ' $(PYTHON_VERSION).' || { echo "Python $(PYTHON_VERSION) is needed; leave PYTHON out, or name another"; exit 1; }
 @$(PYTHON) -c 'import ensurepip' 2>/dev/null || { $(SUDO) apt-get update -qq; $(SUDO) apt-get install -y -qq --no-install-recommends python$(PYTHON_VERSION)-venv >/dev/null; }
@@ -48,6 +48,7 @@ define install_venv
 @$(PYTHON) -m venv $(VENV)
 @$(BIN)/pip install --quiet --disable-pip-version-check uv==0.14.1
 @$(UV) pip install --quiet --python $(BIN)/python --overrides scripts/overrides.txt $(CONSTRAINTS) -e '$(1)'
+$(2)
 @touch $@
 endef
 
@@ -56,7 +57,7 @@ $(OWN_PYTHON): $(wildcard requirements/python-*.txt)
 	@touch $@
 
 $(STAMP): pyproject.toml scripts/constraints.txt .python-version $(filter $(OWN_PYTHON),$(PYTHON))
-	$(call install_venv,.[node$(COMMA)dev])
+	$(call install_venv,.[node$(COMMA)dev],@$(BIN)/python -m scripts.service_commands)
 
 $(VENV)/.runtime: pyproject.toml scripts/constraints.txt .python-version $(filter $(OWN_PYTHON),$(PYTHON))
 	$(call install_venv,.)

@@ -91,14 +91,16 @@ for path in (*(part for start in starts for part in (start, *start.parents)), *l
 END
 }
 
-# Prints the lock file without the libraries of the clouds that are neither requested nor installed.
+# Prints the lock file, and those of the clouds that are requested or installed.
 requirements() {
-  omitted=none
+  cat "$clone/requirements/operator.txt"
   for cloud in aws azure gcp; do
-    case " $clouds " in *" $cloud "*) continue ;; esac
-    ls -d "$previous"/lib/*/site-packages/pulumi_"$cloud"* >/dev/null 2>&1 || omitted="$omitted|pulumi-$cloud"
+    case " $clouds " in
+      *" $cloud "*) ;;
+      *) ls -d "$previous"/lib/*/site-packages/pulumi_"$cloud"* >/dev/null 2>&1 || continue ;;
+    esac
+    cat "$clone/requirements/$cloud.txt"
   done
-  awk -v omitted="^($omitted)" '/^[a-z]/ { skip = $0 ~ omitted } !skip' "$clone/requirements/operator.txt"
 }
 
 # Verifies the whole air gap file, and writes its wheels and their list into the directory $1.

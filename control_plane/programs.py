@@ -1,7 +1,4 @@
-"""The console script entry points of the cluster components.
-
-They are also installed on the admin host, which lacks the libraries of the ``node`` extra.
-"""
+"""The entry points of the cluster components' commands."""
 
 import functools
 import gc
@@ -49,14 +46,6 @@ def _run_component(program: str, package: str) -> Any:
             if program in ("kubelet", "node-storage"):
                 _import_native_protobuf()
         module = importlib.import_module(f"control_plane.{package}.__main__")
-    except ModuleNotFoundError as error:
-        if error.name is None or error.name.partition(".")[0] == "control_plane":
-            raise
-        sys.exit(
-            f"Error: {program} runs on a cluster's machines, where `kubeforge up` installs it. To "
-            f"run it here you need {error.name} from the extra `node`: run pip install '.[node]' in "
-            "KubeForge's clone"
-        )
     finally:
         gc.freeze()
         gc.enable()

@@ -28,10 +28,8 @@ def requirements_by_lock_file(project: Mapping[str, Any]) -> dict[str, list[str]
     """Return what each file locks, as pyproject.toml asks for it."""
     extras, clouds = project["optional-dependencies"], sorted(providers.CLOUDS)
     return {
-        "operator": [
-            *project["dependencies"],
-            *(line for cloud in clouds for line in extras[cloud]),
-        ],
+        "operator": project["dependencies"],
+        **{cloud: extras[cloud] for cloud in clouds},
         "node": [
             *extras["node"],
             *extras["tracing"],
@@ -54,9 +52,11 @@ def main() -> None:
         "\n".join(line for line in versions if line.partition("==")[0] not in overridden)
     )
     for name, requirements in requirements_by_lock_file(project).items():
-        locked = _compile_requirements(
-            "\n".join(requirements), "--constraint", str(combined_lock), "--generate-hashes"
-        )
+        options = ["--constraint", str(combined_lock), "--generate-hashes"]
+        if name in providers.CLOUDS:  # It is installed together with the admin host's file.
+            common = re.findall(r"^[\w.-]+", (DIRECTORY / "operator.txt").read_text(), re.MULTILINE)
+            options += [f"--no-emit-package={package}" for package in common]
+        locked = _compile_requirements("\n".join(requirements), *options)
         (DIRECTORY / f"{name}.txt").write_text(f"# Written by `make lock`.\n{locked}")
     combined_lock.unlink()
     write_python_pins()

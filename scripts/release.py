@@ -14,6 +14,7 @@ import tempfile
 from pathlib import Path
 
 from kubeforge import __version__
+from kubeforge.config import providers
 from kubeforge.software.bundle import python_dependencies
 
 ROOT = Path(__file__).resolve().parents[1]
@@ -79,7 +80,7 @@ def merge_requirements(*lock_files: str) -> str:
 def build_sbom(source: Path, output: Path) -> None:
     """Write a CycloneDX SBOM of the Python packages for the admin host and the nodes, with all extras."""
     requirements, project = source / "sbom-requirements.txt", source / "sbom-project.toml"
-    locks = (source / f"requirements/{name}.txt" for name in ("node", "operator"))
+    locks = (source / f"requirements/{name}.txt" for name in ("node", "operator", *providers.CLOUDS))
     requirements.write_text(merge_requirements(*map(Path.read_text, locks)))
     # The tool cannot read a dynamic version.
     pyproject = (source / "pyproject.toml").read_text()

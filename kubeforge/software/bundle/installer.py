@@ -27,7 +27,6 @@ PLATFORMS = {
 _PYTHON_ARCHITECTURES = {f"linux/{name}": kernel for kernel, name in software.ARCHITECTURES.items()}
 _PYTHON_PREFIX = "/usr/local/lib/kubeforge/python"
 """Where install.sh puts it by default. Elsewhere, `control_plane.lib.tls.trust` finds the CAs."""
-_CLOUD_LIBRARY = re.compile(r"^pulumi-(?:aws|azure|gcp).*\n(?: .*\n)*", re.MULTILINE)
 _ENTRY_WITH_MARKER = re.compile(r"^(?P<pin>\S+) ; (?P<marker>.*)(?P<hashes> \\\n(?: .*\n)+)", re.MULTILINE)
 _INSTALLATION_RECORDS = (
     "INSTALLER",
@@ -58,7 +57,7 @@ def collect(
     """
     scratch.mkdir(parents=True)
     requirements = scratch / "requirements.txt"
-    locked = _CLOUD_LIBRARY.sub("", resources.path("requirements/operator.txt").read_text())
+    locked = resources.path("requirements/operator.txt").read_text()
 
     def download(directory: Path) -> None:
         description = f"the admin host's packages for {admin_host}"

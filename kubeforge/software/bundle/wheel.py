@@ -20,6 +20,8 @@ import msgspec
 from kubeforge import __version__, errors, resources
 
 PACKAGE = "control_plane"
+SERVICES = "kubeforge.services"
+"""The group of the entry points that become commands on the machines."""
 _EPOCH = (2020, 1, 1, 0, 0, 0)
 
 
@@ -70,14 +72,14 @@ def _read_package_metadata(extras: Sequence[str]) -> tuple[str, tuple[str, ...],
     root = resources.source_root()
     if root is not None:
         project = tomllib.loads((root / "pyproject.toml").read_text())["project"]
-        scripts = tuple(f"{name} = {target}" for name, target in sorted(project["scripts"].items()))
+        services = project["entry-points"][SERVICES]
         optional_dependencies = project["optional-dependencies"]
         requirements = tuple(
             line.partition(";")[0]  # The markers only exclude Pythons that no machine has.
             for extra_name in extras
             for line in optional_dependencies.get(extra_name, ())
         )
-        return __version__, requirements, _control_plane_scripts(scripts)
+        return __version__, requirements, _script_lines(services)
     try:
         distribution = importlib.metadata.distribution("kubeforge")
     except importlib.metadata.PackageNotFoundError as error:
@@ -88,18 +90,12 @@ def _read_package_metadata(extras: Sequence[str]) -> tuple[str, tuple[str, ...],
         for name, _, marker in split_requirements
         if "extra" in marker and any(f"'{extra_name}'" in marker.replace('"', "'") for extra_name in extras)
     )
-    entry_points = distribution.entry_points.select(group="console_scripts")
-    return (
-        distribution.version,
-        requirements,
-        _control_plane_scripts(
-            tuple(sorted(f"{entry_point.name} = {entry_point.value}" for entry_point in entry_points))
-        ),
-    )
+    services = {item.name: item.value for item in distribution.entry_points.select(group=SERVICES)}
+    return distribution.version, requirements, _script_lines(services)
 
 
-def _control_plane_scripts(scripts: tuple[str, ...]) -> tuple[str, ...]:
-    return tuple(line for line in scripts if line.partition("= ")[2].startswith(f"{PACKAGE}."))
+def _script_lines(services: Mapping[str, str]) -> tuple[str, ...]:
+    return tuple(f"{name} = {target}" for name, target in sorted(services.items()))
 
 
 def write(package: NodePackage, directory: Path, built_files: Mapping[str, Path] | None = None) -> Path:

@@ -1,5 +1,6 @@
 """Installed services skip the imports that they do not need."""
 
+import pkgutil
 import shutil
 import subprocess
 import sys
@@ -11,7 +12,8 @@ import pytest
 import control_plane
 from control_plane.scheduler import custom_plugins
 
-_SCRIPTS = tomllib.loads((Path(__file__).parents[3] / "pyproject.toml").read_text())["project"]["scripts"]
+_PROJECT = tomllib.loads((Path(__file__).parents[3] / "pyproject.toml").read_text())["project"]
+_SCRIPTS = _PROJECT["entry-points"]["kubeforge.services"]
 _WORKER_SERVICES = ("kubelet", "kube-proxy", "kube-network", "node-storage", "cluster-dns")
 _UNUSED = {"prometheus_client.exposition", "wsgiref"}
 _UNUSED_ON_WORKERS = {"cryptography", "html", "http.client", "numpy", "urllib.request"}
@@ -40,6 +42,16 @@ def run_script(path, program, *arguments, before="", after="print(*sys.modules)"
     result = subprocess.run(command, capture_output=True, text=True, timeout=120)
     assert (result.returncode, result.stderr) == (0, "")
     return result.stdout
+
+
+def test_admin_host_gets_one_command():
+    assert list(_PROJECT["scripts"]) == ["kubeforge"]
+
+
+@pytest.mark.parametrize("program", _SCRIPTS)
+def test_each_service_has_a_command_in_the_development_environment(program):
+    assert _SCRIPTS[program].partition(":")[2] in Path(sys.executable).with_name(program).read_text()
+    assert callable(pkgutil.resolve_name(_SCRIPTS[program]))
 
 
 @pytest.mark.parametrize("program", [*_WORKER_SERVICES, "kube-apiserver", "kube-scheduler"])

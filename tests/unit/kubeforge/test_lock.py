@@ -47,6 +47,10 @@ def test_development_lock_file_pins_same_versions_as_release_lock_file(name):
     assert set(different) <= set(re.findall(r"^[\w-]+", lock.OVERRIDES.read_text(), re.MULTILINE))
 
 
+def test_admin_host_gets_no_cloud_library_by_default():
+    assert not [name for name, _ in pins(lock.DIRECTORY / "operator.txt") if name.startswith("pulumi-")]
+
+
 def test_an_air_gap_file_gets_one_version_of_each_package():
     locked = installer.without_markers((lock.DIRECTORY / "operator.txt").read_text())
     packages = re.findall(r"^([\w.-]+)==(\S+) \\\n +--hash", locked, re.MULTILINE)
