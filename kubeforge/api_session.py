@@ -207,7 +207,7 @@ def run[Result](
                     if not repeatable or not is_temporary(error) or error is api.final_error:
                         raise
                     restarts = restarts or waiting.ProgressTimeout(RETRY_SECONDS[patience])
-                    await restarts.sleep(failure_reason(error), error=error)
+                    await restarts.sleep(f"waiting for the API: {failure_reason(error)}", error=error)
 
     return run_coroutine(run_in_session())
 
@@ -250,7 +250,9 @@ async def wait_for_api_ready(api: rest.Client, seconds: float) -> None:
             # The response lists the checks that fail, so each one that passes is progress.
             failed_checks = error.message if isinstance(error, api_errors.StatusError) else ""
             reason = failure_reason(error)
-            await wait.sleep(reason, state=failed_checks, error=TimeoutError(reason))
+            await wait.sleep(
+                f"waiting for the API: {reason}", state=failed_checks, error=TimeoutError(reason)
+            )
 
 
 def is_temporary(error: BaseException | None) -> bool:

@@ -14,14 +14,17 @@ Tests replace `clock`, so that waits take no real time. Call `waiting.now()`; do
 """
 
 import asyncio
+import contextlib
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 
 from kubeforge import errors
 
 LONGEST_PAUSE = 3.0
 LIMIT_FACTOR = 10
 """Whatever changes meanwhile, a wait ends after this many times its stall timeout."""
+_NOTICEABLE_SECONDS = 5.0
+_listeners: list[Callable[[str], None]] = []
 
 
 class Clock:
@@ -53,6 +56,16 @@ async def sleep(seconds: float) -> None:
 def sleep_sync(seconds: float) -> None:
     """Like `sleep`, outside an event loop."""
     clock.sleep_sync(seconds)
+
+
+@contextlib.contextmanager
+def reporting(listener: Callable[[str], None]) -> Iterator[None]:
+    """Pass on the reasons of the long waits, in any thread, that have no `report` of their own."""
+    _listeners.append(listener)
+    try:
+        yield
+    finally:
+        _listeners.remove(listener)
 
 
 class TimedOut(errors.VerifyError):
@@ -122,7 +135,10 @@ class ProgressTimeout:
             self.observe_state(state)
         if self.is_expired:
             raise error or TimedOut(reason, self.elapsed, hint=self._hint)
-        if self._report and reason != self._reported_reason:
+        report = self._report
+        if not report and _listeners and self.elapsed >= _NOTICEABLE_SECONDS:
+            report = _listeners[-1]
+        if report and reason != self._reported_reason:
             self._reported_reason = reason
-            self._report(reason)
+            report(reason)
         return self.poll_interval

@@ -21,7 +21,7 @@
     - name: Commit the upgrade step
       kubeforge.machine.rollout: {operation: commit}
 
-    - name: Discard the previous files
+    - name: Finish the upgrade step
       kubeforge.machine.rollout: {operation: begin}
 
     - name: Wait until the cluster has switched to the new version

@@ -6,7 +6,8 @@
   gather_facts: false
   strategy: free
   tasks:
-    - name: Give up the lost datastore, only with --start-empty
+    # It gives up a lost datastore, which only --start-empty allows.
+    - name: Check the datastore
       kubeforge.machine.datastore:
         operation: abandon
         store: "{{ kubeforge_datastore | default('etcd') }}"

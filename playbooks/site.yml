@@ -12,7 +12,7 @@
   gather_facts: false
   strategy: free
   tasks:
-    - name: Revert the last rollout if it was interrupted
+    - name: Check for an interrupted rollout
       kubeforge.machine.rollout: {operation: begin}
       tags: [always]
     - name: Base system

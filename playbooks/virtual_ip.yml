@@ -5,7 +5,7 @@
   hosts: api_address
   gather_facts: false
   tasks:
-    - name: Revert the last rollout if it was interrupted
+    - name: Check for an interrupted rollout
       kubeforge.machine.rollout: {operation: begin}
     - name: Inspect the machine
       kubeforge.machine.facts:

@@ -90,7 +90,8 @@ def _run_step(context: Context, planned: Planned) -> None:
     name, view, started_at = planned.step.name, context.reporter, waiting.now()
     view.stage_started(name)
     try:
-        summary = planned.step.run(planned.change, context)
+        with waiting.reporting(context.report):
+            summary = planned.step.run(planned.change, context)
     except consent.Question:
         view.stage_ended(name, waiting.now() - started_at, "a confirmation is needed")
         raise

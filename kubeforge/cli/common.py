@@ -171,7 +171,7 @@ def confirm(risks: errors.UnconfirmedChange, question: str = "Continue?") -> Non
 def create_reporter(*, plain: bool = False, verbose: bool = True) -> progress.Reporter:
     """Return the live view on a terminal, plain lines otherwise."""
     if plain or not sys.stdout.isatty() or os.environ.get("TERM") == "dumb":
-        return progress.PlainReporter(sys.stdout, verbose=verbose)
+        return progress.PlainReporter(sys.stdout, verbose=verbose, silence=progress.LONGEST_SILENCE_SECONDS)
     return live.LiveReporter(console)
 
 

@@ -137,23 +137,24 @@ def send(
     if name and len(images) > 1:
         raise errors.ConfigError(["--name applies to a single image"], hint="push the images one at a time")
     _qualified_names([name] if name else [])
-    with contextlib.ExitStack() as stack:
+    with _progress_stage("push", plain) as view, contextlib.ExitStack() as stack:
         sources: list[push.Source] = []
         for image_arg in images:
             path = expand_home(image_arg)
             if not path.exists():
                 _qualified_names([image_arg])
+                view.step("", f"exporting {image_arg} from this computer's podman or Docker")
                 path = stack.enter_context(engines.export_image(image_arg))
+            view.step("", f"reading {image_arg}")
             archive = stack.enter_context(archives.open_archive(path, name))
             sources += [(archive, image) for image in archive.images]
-        with _progress_stage("push", plain) as view:
-            push_results = push.run(sources, selected_machines, state, view.step, pin=pin)
-            machine_names = [node.name for node in selected_machines] if machine else []
-            if no_keep:  # An earlier copy would bring back the old image.
-                pushed.Store(state).forget({image.name for _, image in sources}, machine_names)
-            else:
-                view.step("", "keeping a copy for new nodes")
-                pushed.Store(state).keep(sources, machine_names, pin=pin)
+        push_results = push.run(sources, selected_machines, state, view.step, pin=pin)
+        machine_names = [node.name for node in selected_machines] if machine else []
+        if no_keep:  # An earlier copy would bring back the old image.
+            pushed.Store(state).forget({image.name for _, image in sources}, machine_names)
+        else:
+            view.step("", "keeping a copy for new nodes")
+            pushed.Store(state).keep(sources, machine_names, pin=pin)
     for node in push_results:
         summary = (
             f"{push.format_size(node.size)} for {', '.join(node.images)}" if node.images else "up to date"

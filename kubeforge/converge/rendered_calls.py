@@ -49,7 +49,7 @@ def _rollout_call(task: str, operation: str) -> Call:
     return Call(task=task, programs=("rollout",), params={"operation": operation})
 
 
-_BEGIN = _rollout_call("Revert the last rollout if it was interrupted", "begin")
+_BEGIN = _rollout_call("Check for an interrupted rollout", "begin")
 _FINISH = _rollout_call("Wait for the restarted services", "finish")
 _COMMIT = _rollout_call("Keep the new configuration", "commit")
 _REVERT = _rollout_call("Restore the previous configuration", "revert")

@@ -21,10 +21,12 @@ async def delete_load_balancers(api: rest.Client, progress: Progress) -> None:
     Raises: errors.VerifyError after TIMEOUT_SECONDS without progress;
     rest.Unavailable, api_errors.StatusError.
     """
-    wait, last_error = waiting.ProgressTimeout(TIMEOUT_SECONDS, POLL), ""
+    wait, last_error = (
+        waiting.ProgressTimeout(TIMEOUT_SECONDS, POLL, report=lambda text: progress("", text)),
+        "",
+    )
     while services := await list_load_balancer_services(api):
         names = ", ".join(sorted(f"{namespace_of(service)}/{name_of(service)}" for service in services))
-        progress("", f"deleting the load balancers of {names}")
         for service in (service for service in services if not is_deleting(service)):
             try:
                 await api.delete(SERVICES, name_of(service), namespace_of(service))
@@ -35,7 +37,7 @@ async def delete_load_balancers(api: rest.Client, progress: Progress) -> None:
             f"the load balancers of {names} still exist after {wait.elapsed:.0f} s{last_error}",
             hint="see kubectl describe service, and kubeforge logs -u cloud-controller-manager",
         )
-        await wait.sleep(timed_out.message, state=len(services), error=timed_out)
+        await wait.sleep(f"deleting the load balancers of {names}", state=len(services), error=timed_out)
 
 
 async def list_load_balancer_services(api: rest.Client) -> list[Object]:

@@ -167,7 +167,7 @@ async def check_machines(
         if pods_work.done():
             slowdown = max(report.slowdown for report in machine_reports.values())
             timeout = timeout or waiting.ProgressTimeout(DEADLINE * slowdown)
-            await timeout.sleep(failures[0].message, error=_error(failures))
+            await timeout.sleep(f"waiting, because {failures[0].message}", error=_error(failures))
         else:
             await asyncio.wait([pods_work], timeout=_PAUSE_SECONDS)
 

@@ -70,6 +70,8 @@ class Result(msgspec.Struct, frozen=True, kw_only=True):
     nodes: tuple[NodeInfo, ...]
     checks: tuple[str, ...]
     warnings: tuple[str, ...] = ()
+    remark: str = ""
+    """Why nothing was checked."""
 
 
 def run(
@@ -118,7 +120,7 @@ def wait_for_nodes(inventory: model.Inventory, state: states.ClusterState, progr
         doing="verification",
         patience=api_session.Patience.LONG,
     )
-    return Result(nodes=nodes, checks=("the nodes are Ready, and nothing else has changed",))
+    return Result(nodes=nodes, checks=(), remark="the nodes are Ready, and nothing else has changed")
 
 
 async def _verify_cluster(
@@ -135,7 +137,7 @@ async def _verify_cluster(
         await _wait_for_reachable_kubelets(api, nodes)
     await machine_paths.delete_rollout_namespaces(api)
     if pending_nodes := [node.name for node in nodes if not node.ready]:
-        return Result(nodes=nodes, checks=(external_cni.waiting_for_cni_message(pending_nodes),))
+        return Result(nodes=nodes, checks=(), remark=external_cni.waiting_for_cni_message(pending_nodes))
     outcome = await _run_network_probe(api, inventory, state, progress, feature_machines, is_limited)
     checks = outcome.passed + await csi_driver.wait_until_ready(api, inventory, progress, pod_failure_reason)
     return Result(nodes=nodes, checks=checks, warnings=outcome.warnings)

@@ -143,8 +143,8 @@ class Cluster:
             environment={"COLUMNS": "200"},
         )
 
-    def up(self) -> str:
-        return self.kubeforge("up", seconds=ROLLOUT_SECONDS).stdout
+    def up(self, *flags: str) -> str:
+        return self.kubeforge("up", *flags, seconds=ROLLOUT_SECONDS).stdout
 
     def changes(self, summary: str) -> dict[str, int]:
         """How many changes the summary of an `up` reports for each machine."""

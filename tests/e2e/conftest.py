@@ -108,7 +108,7 @@ def cluster_with_log_store(
     new_cluster = Cluster(directory, "e2e", inventory)
     with _removal:
         _removal.callback(new_cluster.down)
-        summary = new_cluster.up()
+        summary = new_cluster.up("-v")
         for machine, address in new_cluster.addresses.items():
             assert address in summary and machine in summary
         assert "Cluster e2e is up at https://10.81.0.10:6443" in summary

@@ -122,7 +122,7 @@ def test_existing_docker_and_its_containers_survive_up_and_down(cluster: Cluster
         in cluster.kubeforge("plan", seconds=300, expect=2).stdout
     )
 
-    assert "a pod reaches a pod by Service address" in cluster.up()
+    assert "a pod reaches a pod by Service address" in cluster.up("-v")
     assert cluster.on("node2", _ZONES) == baseline[_ZONES]
     cluster.apply(idle_pod("client"), namespace="default")
     cluster.wait("pod/client", condition="condition=Ready", namespace="default", seconds=120)

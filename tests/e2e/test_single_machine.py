@@ -171,7 +171,7 @@ def test_running_cluster_switches_to_dual_stack_and_other_proxy_mode(single_node
         "proxy_mode": "iptables",
     }
     single_node_cluster.inventory.write_text(yaml.safe_dump(content))
-    assert "a pod reaches a pod by IPv6" in single_node_cluster.up()
+    assert "a pod reaches a pod by IPv6" in single_node_cluster.up("-v")
     assert single_node_cluster.get("service", "web", namespace="default")["spec"] == before
     node = single_node_cluster.get("node", "node1")
     assert [":" in cidr for cidr in node["spec"]["podCIDRs"]] == [False, True]

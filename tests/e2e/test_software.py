@@ -79,7 +79,7 @@ def test_release_archives_install_without_packages_and_down_removes_them(tmp_pat
             "children": {"control_plane": {"hosts": {"cp1": {"ansible_host": "10.72.0.11"}}}},
         }
         new_cluster = Cluster(tmp_path, "fresh", servers.add_connection_settings({"all": inventory}))
-        assert "a pod reaches a pod by name" in new_cluster.up()
+        assert "a pod reaches a pod by name" in new_cluster.up("-v")
         new_cluster.kubeforge("backup", str(tmp_path / "backup.tar"), seconds=120)
         restore_and_expire_watches(new_cluster, tmp_path / "backup.tar")
         new_cluster.kubeforge("backup", str(tmp_path / "later.tar"), seconds=120)

@@ -88,7 +88,7 @@ def test_preflight_names_what_would_break_and_the_cluster_works_once_that_is_fix
         servers.shell(name, "echo 'Defaults:ops !requiretty' >>/etc/sudoers.d/ops")
     settings["service_cidr"], network["mtu"] = "10.128.0.0/16", 1450
     cluster.inventory.write_text(yaml.safe_dump(inventory))
-    assert "a pod reaches a pod by Service address" in cluster.up()
+    assert "a pod reaches a pod by Service address" in cluster.up("-v")
     assert "dstport 4790 " in servers.shell("node2", "ip -d link show kubeforge.1")
     assert "tx-checksumming: off" in servers.shell("node1", "ethtool -k kubeforge.1")
     assert "overlaps" not in cluster.kubeforge("doctor").stdout

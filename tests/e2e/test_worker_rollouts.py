@@ -101,7 +101,7 @@ def test_change_is_reverted_and_checked_again_if_up_was_killed_during_its_checks
     kill_at_random_step(cluster, "up", after="w1: watching for", steps=1)
     assert configured_max_pods(cluster)[0] == 75
     output = cluster.kubeforge("up", "--verbose", seconds=600).stdout
-    assert "w1: changed: Revert the last rollout" in output and "w1: watching for" in output
+    assert "w1: changed: Check for an interrupted rollout" in output and "w1: watching for" in output
     assert configured_max_pods(cluster) == [75] * len(WORKERS)
 
 

@@ -51,7 +51,7 @@ def cluster(folder: Path) -> Iterator[Cluster]:
 
 
 def test_pods_of_two_machines_reach_each_other_through_flannel(cluster: Cluster) -> None:
-    assert "a pod reaches a pod by name" in cluster.up()
+    assert "a pod reaches a pod by name" in cluster.up("-v")
     routes = cluster.on("fl1", "ip", "route", "show", "via", "10.90.102.12")
     assert routes.startswith("10.244.") and "cni0" in cluster.on(
         "fl2", "ip", "link", "show", "type", "bridge"

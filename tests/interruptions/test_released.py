@@ -152,4 +152,4 @@ def test_rollback_leaves_no_killed_rollout_that_would_bring_this_releases_files_
         site.older, site.operation = older.older, Operation()
         succeed(site, "status")
         code, output = run_with_output(site, "up")
-        assert code == 0 and "changed: Revert the last rollout" not in output, output
+        assert code == 0 and "changed: Check for an interrupted rollout" not in output, output

@@ -1,7 +1,7 @@
 """Verifies that the cluster works."""
 
 from kubeforge.addons import reconciliation
-from kubeforge.change.step import Change, Context, Step
+from kubeforge.change.step import Change, Context, Step, pluralize
 from kubeforge.commands import roles, system_packages
 from kubeforge.commands.observation import Observed
 from kubeforge.commands.results import Changed, inventory_of
@@ -43,7 +43,9 @@ class Verify(Step[Observed, Verification]):
             )  # Only now has flannel stopped using its previous mode's links and routes.
         system_packages.finish(context)
         context.results.add(result)
-        return "; ".join(result.checks)
+        for check in result.checks:
+            step("passed", check)
+        return result.remark or f"{pluralize(len(result.checks), 'check')} passed"
 
 
 def checks_features(inventory: Inventory, state: ClusterState) -> bool:

@@ -40,7 +40,7 @@ def wait(hypervisor: Hypervisor, machine: interface.Machine, *, first: bool, kvm
                 problem = f"the VM stopped while it was booting, and is now {state}"
                 break
             try:
-                timeout.sleep_sync(error.problem)
+                timeout.sleep_sync(f"waiting for {machine.name} to boot: {error.problem}")
             except waiting.TimedOut:
                 problem = f"the VM was not ready after {TIMEOUT[kvm]} s: {error.problem}"
                 if first:  # so that the next run recreates it, with corrected settings

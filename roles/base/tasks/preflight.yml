@@ -2,7 +2,7 @@
 - name: Inspect the machine
   kubeforge.machine.facts:
 
-- name: Reject an unsupported system
+- name: Check that the system is supported
   ansible.builtin.assert:
     that: base_allow_untested_os or kubeforge_machine.release in base_systems[kubeforge_machine.system] | default([])
     fail_msg: >-

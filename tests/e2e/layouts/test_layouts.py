@@ -45,7 +45,7 @@ def cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Cluster]
 def test_each_layout_passes_up_plan_status_backup_restore_and_down(
     cluster: Cluster, tmp_path: Path, request: pytest.FixtureRequest
 ) -> None:
-    assert "a pod reaches a pod by name" in cluster.up()
+    assert "a pod reaches a pod by name" in cluster.up("-v")
     assert cluster.changes(cluster.up()) == dict.fromkeys(cluster.addresses, 0)
     assert "Nothing to do" in cluster.kubeforge("plan", seconds=300).stdout
     cluster.kubeforge("status")

@@ -1,9 +1,14 @@
 """Waits continue while there is progress, and poll less often the longer nothing happens."""
 
+import contextlib
+import io
+import time
+
 import pytest
 
-from kubeforge import waiting
+from kubeforge import progress, waiting
 from tests.support.virtual_time import VirtualClock
+from tests.support.waiting import eventually
 
 
 class Clock:
@@ -53,3 +58,28 @@ def test_wait_reports_each_new_reason_and_stops_with_the_last(monkeypatch):
             wait.sleep_sync(f"{left} left", state=left)
     assert (shown, raised.value.hint) == (["2 left", "1 left"], "look")
     assert waiting.now() > 15
+
+
+def test_long_wait_without_a_report_of_its_own_says_what_it_waits_for(monkeypatch):
+    monkeypatch.setattr(waiting, "clock", VirtualClock())
+    heard = []
+    with waiting.reporting(heard.append):
+        waiting.ProgressTimeout(60).sleep_sync("a short wait")
+        wait = waiting.ProgressTimeout(60)
+        while wait.elapsed < 30:
+            wait.sleep_sync("waiting for a new leader")
+    wait.sleep_sync("after the step")
+    assert heard == ["waiting for a new leader"]
+
+
+def test_log_is_not_silent_while_a_machine_stays_in_one_step():
+    stream = io.StringIO()
+    with contextlib.closing(progress.PlainReporter(stream, verbose=False, silence=0.01)) as view:
+        view.stage_started("addons")
+        view.step("cp1", "changed: Configure etcd")
+        view.step("shop", "waiting for Deployment web")
+        reminder = "addons: still running: shop: waiting for Deployment web\n"
+        eventually(lambda: reminder in stream.getvalue(), "the reminder")
+        view.stage_ended("addons", 1, "")
+        time.sleep(0.05)
+    assert stream.getvalue().endswith("addons: done in 1.0 s\n")
