@@ -20,7 +20,7 @@ from kubeforge.backups import (
     record,
     restore_preparation,
 )
-from kubeforge.cli import common, signals, volume_actions
+from kubeforge.cli import common, output, signals, volume_actions
 from kubeforge.inventory import model
 from kubeforge.state import encryption, encryption_keys
 from kubeforge.state import local as states
@@ -70,12 +70,14 @@ def _verify_backup(name: str, inventory: common.InventoryOption) -> None:
             common.console.print(f"{line}.", markup=False, soft_wrap=True)
 
 
-def _list_backups(inventory: common.InventoryOption) -> None:
+def _list_backups(inventory: common.InventoryOption, form: output.Format) -> None:
     names, problems = locations.list_backups(*common.open_cluster(inventory))
     for problem in problems:
         common.stderr.print(f"warning: {problem}", markup=False, soft_wrap=True)
-    for name in names:
-        common.console.print(name, markup=False, soft_wrap=True)
+    if form is output.Format.JSON:
+        output.print_json({"backups": names, "problems": problems})
+    else:
+        common.print_lines(names)
 
 
 def fetch_scheduled_backups(loaded: model.Inventory, state: states.ClusterState) -> None:
@@ -107,18 +109,21 @@ def backup(
     volumes: Annotated[
         bool, typer.Option("--volumes", help="First copy the local volumes to backup.target.")
     ] = False,
+    form: output.Option = output.Format.TEXT,
 ) -> None:
     """Back up all objects of the running cluster to a file. If KUBEFORGE_PASSPHRASE is set, the file also
     contains the encryption keys of Secrets."""
     if verify + show + fetching + volumes > 1:
         raise errors.UsageError("use only one of --verify, --list, --fetch and --volumes")
+    if form is output.Format.JSON and not show:
+        raise errors.UsageError("-o json needs --list")
     if file and (show or fetching):
         common.print_warnings([f"{file} is ignored, because --list and --fetch take no FILE"])
     if verify:
         _verify_backup(file, inventory)
         return
     if show:
-        _list_backups(inventory)
+        _list_backups(inventory, form)
         return
     if fetching:
         fetch_scheduled_backups(*common.open_cluster(inventory))

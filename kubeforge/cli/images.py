@@ -48,7 +48,11 @@ Plain = Annotated[bool, typer.Option("--plain", help="Print plain lines even on 
 
 
 @inventories.with_inventory_options
-def show(machine: Machines = None, inventory: common.InventoryOption = None) -> None:
+def show(
+    machine: Machines = None,
+    inventory: common.InventoryOption = None,
+    form: output.Option = output.Format.TEXT,
+) -> None:
     """List the images on the nodes, with their sizes and the containers that use them."""
     cluster_inventory, state, selected_machines = _select_nodes(inventory, machine)
     if endpoint := cri.other_runtime_endpoint(cluster_inventory.settings):
@@ -57,6 +61,15 @@ def show(machine: Machines = None, inventory: common.InventoryOption = None) -> 
     else:
         node_contents = nodes.run_on_machines(selected_machines, state, nodes.read_containerd_contents)
     rows = listing.image_rows(node_contents)
+    totals = {name: listing.node_image_totals(contents) for name, contents in node_contents.items()}
+    entries = sorted(pushed.Store(state).entries(), key=lambda entry: entry.image.name)
+    if form is output.Format.JSON:
+        kept = [
+            {"name": item.image.name, "machines": item.machines, "excluded": item.excluded}
+            for item in entries
+        ]
+        output.print_json({"images": rows, "nodes": totals, "pushed": kept})
+        return
     output_table = _new_table("IMAGE", "SIZE", "CONTAINERS", "ON")
     for row in rows:
         is_on_all_nodes = len(row.machines) == len(node_contents) > 1
@@ -66,16 +79,15 @@ def show(machine: Machines = None, inventory: common.InventoryOption = None) -> 
     common.console.print(output_table, soft_wrap=True)
     common.console.print()
     output_table = _new_table("NODE", "IMAGES", "SIZE", "UNUSED")
-    for name, contents in node_contents.items():
-        total = listing.node_image_totals(contents)
+    for name, total in totals.items():
         output_table.add_row(
             name, str(total.images), push.format_size(total.size), push.format_size(total.unused)
         )
     common.console.print(output_table, soft_wrap=True)
-    if entries := pushed.Store(state).entries():
+    if entries:
         common.console.print()
         output_table = _new_table("PUSHED AND KEPT FOR NEW NODES", "FOR")
-        for entry in sorted(entries, key=lambda entry: entry.image.name):
+        for entry in entries:
             exceptions = f" except {', '.join(entry.excluded)}" if entry.excluded else ""
             output_table.add_row(entry.image.name, ", ".join(entry.machines) or f"every node{exceptions}")
         common.console.print(output_table, soft_wrap=True)

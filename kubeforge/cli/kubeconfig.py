@@ -32,6 +32,25 @@ def kubeconfig(
         list[str] | None,
         typer.Option("--group", metavar="NAME", help="A group of the user. Repeatable.", show_default=False),
     ] = None,
+    namespace: Annotated[
+        str,
+        typer.Option(
+            "--namespace",
+            "-n",
+            metavar="NAME",
+            help="With --user, the kubeconfig's namespace.",
+            show_default=False,
+        ),
+    ] = "",
+    role: Annotated[
+        str,
+        typer.Option(
+            "--role",
+            metavar="NAME",
+            help="Give the kubeconfig this role in its namespace, such as view, edit or admin.",
+            show_default=False,
+        ),
+    ] = "",
     lasts: Annotated[
         str,
         typer.Option(
@@ -72,6 +91,7 @@ def kubeconfig(
             show_default=False,
         ),
     ] = "",
+    form: output.Option = output.Format.TEXT,
 ) -> None:
     """Print or merge the admin kubeconfig, or issue, list and revoke kubeconfigs for users."""
     if merge and (path or user or revoke or everybody):
@@ -80,10 +100,14 @@ def kubeconfig(
         raise typer.BadParameter("--context needs --merge")
     if sum(map(bool, (path, user, revoke, everybody))) > 1:
         raise typer.BadParameter("--path, --user, --revoke and --list are mutually exclusive")
-    if group and not user:
-        raise typer.BadParameter("--group needs --user")
-    if certificate and not user:
-        raise typer.BadParameter("--certificate needs --user")
+    of_user = {"--group": group, "--certificate": certificate, "--namespace": namespace, "--role": role}
+    for option, value in of_user.items():
+        if value and not user:
+            raise typer.BadParameter(f"{option} needs --user")
+    if role and not namespace:
+        raise typer.BadParameter("--role needs --namespace")
+    if form is output.Format.JSON and not everybody:
+        raise typer.BadParameter("-o json needs --list")
     groups = tuple(dict.fromkeys(group or ()))
     now = datetime.datetime.now(datetime.UTC)
     expires = now + _parse_validity(user, groups, lasts) if user else now
@@ -91,14 +115,13 @@ def kubeconfig(
     common.require_state(cluster_inventory, state)
     if user:
         issue = tokens.issue_certificate_kubeconfig if certificate else tokens.issue_kubeconfig
-        output.echo_exactly(
-            api_session.run_coroutine(issue(cluster_inventory, state, user, groups, expires)), nl=False
-        )
+        issued = issue(cluster_inventory, state, user, groups, expires, tokens.Access(namespace, role))
+        output.echo_exactly(api_session.run_coroutine(issued), nl=False)
         common.stderr.print(f"It expires at {_format_local_time(expires)}.", markup=False, soft_wrap=True)
     elif revoke:
         _revoke_user_kubeconfigs(cluster_inventory, state, revoke, now)
     elif everybody:
-        _list_user_kubeconfigs(cluster_inventory, state, now)
+        _list_user_kubeconfigs(state, now, form)
     elif merge:
         _renew_admin_kubeconfigs(cluster_inventory, state, now)
         target, name = kubeconfig_merge.default_target(), context or cluster_inventory.settings.name
@@ -163,18 +186,21 @@ def _revoke_user_kubeconfigs(
     common.console.print(f"Revoked {count} of {user}'s kubeconfigs.", markup=False, soft_wrap=True)
 
 
-def _list_user_kubeconfigs(
-    inventory: model.Inventory, state: states.ClusterState, now: datetime.datetime
-) -> None:
-
+def _list_user_kubeconfigs(state: states.ClusterState, now: datetime.datetime, form: output.Format) -> None:
+    credentials = api_session.run(state, lambda api: tokens.list_credentials(api, now))
+    if form is output.Format.JSON:
+        output.print_json({"users": credentials})
+        return
     output_table = table.Table(box=None, header_style="bold", pad_edge=False)
-    for heading in ("USER", "GROUPS", "EXPIRES"):
+    for heading in ("USER", "GROUPS", "ROLE", "EXPIRES"):
         output_table.add_column(heading, no_wrap=True)
-    for credential in api_session.run(state, lambda api: tokens.list_credentials(api, now)):
-        expires = _format_local_time(credential.expires) + (
-            " (certificate)" if credential.is_certificate else ""
+    for credential in credentials:
+        output_table.add_row(
+            credential.user,
+            ", ".join(credential.groups) or "-",
+            f"{credential.role} in {credential.namespace}" if credential.role else "-",
+            _format_local_time(credential.expires) + (" (certificate)" if credential.is_certificate else ""),
         )
-        output_table.add_row(credential.user, ", ".join(credential.groups) or "-", expires)
     common.console.print(output_table, soft_wrap=True)
 
 

@@ -1,5 +1,6 @@
 """Prints everything that commands show, escaped by `kubeforge.terminal`, and defines the option `-o json`."""
 
+import contextlib
 import enum
 import sys
 from collections.abc import Iterable
@@ -70,6 +71,11 @@ class Format(enum.StrEnum):
 
 
 Option = Annotated[Format, typer.Option("--output", "-o", help="With json, print one JSON document.")]
+
+
+def text_aside(form: Format) -> contextlib.AbstractContextManager[object]:
+    """Send progress and questions to standard error, if standard output is for a JSON document."""
+    return contextlib.redirect_stdout(sys.stderr if form is Format.JSON else sys.stdout)
 
 
 def encode(document: object) -> str:

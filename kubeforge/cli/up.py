@@ -8,9 +8,9 @@ from typing import Annotated
 import typer
 from rich import table
 
-from kubeforge import consent, errors
+from kubeforge import __version__, consent, errors
 from kubeforge.change.step import Results
-from kubeforge.cli import backup, common, execution, scope
+from kubeforge.cli import backup, common, execution, output, scope
 from kubeforge.commands import limited_runs, migration, tool_installation
 from kubeforge.commands import up as steps_of_up
 from kubeforge.commands.results import Changed, LeftOut, Machines
@@ -58,14 +58,16 @@ def up(
     ] = False,
     allow_downtime: Annotated[bool, typer.Option(guard.FLAG, help=guard.FLAG_HELP)] = False,
     allow_data_loss: common.AllowDataLossOption = False,
+    form: output.Option = output.Format.TEXT,
 ) -> None:
     """Create the cluster, or update it to match the inventory. It is safe to repeat and to interrupt."""
     cluster_inventory, state = common.open_cluster(inventory)
     load.reject_invalid_values(cluster_inventory)
     common.warn_about_unused_variables(cluster_inventory)
-    common.offer_pulumi_install(cluster_inventory)
     steps = steps_of_up.steps_up_to(until) if until else steps_of_up.STEPS
-    with common.working(cluster_inventory, state, "up") as active_session:
+    with output.text_aside(form):
+        common.offer_pulumi_install(cluster_inventory)
+    with output.text_aside(form), common.working(cluster_inventory, state, "up") as active_session:
         if active_session.fetched_newer_state:
             cluster_inventory, _ = common.open_cluster(
                 inventory
@@ -97,9 +99,12 @@ def up(
         machines = limited_runs.machines_within_limit(results[Machines].inventory, run_scope).machines
         if not until:
             _install_tools(results[Machines], state, machines)
-    if not until:
+    if form is output.Format.JSON:
+        output.print_json(_document(results, state, machines, is_complete=not until))
+    elif not until:
         _print_summary(results, state, machines)
-        if cluster_inventory.settings.backup.admin_host_directory:
+    if not until and cluster_inventory.settings.backup.admin_host_directory:
+        with output.text_aside(form):
             _fetch_backups(cluster_inventory, state)
 
 
@@ -122,6 +127,36 @@ def _fetch_backups(inventory: model.Inventory, state: states.ClusterState) -> No
         backup.fetch_scheduled_backups(inventory, state)
     except errors.KubeforgeError as error:
         common.stderr.print(f"warning: backups were not fetched: {error}", markup=False, soft_wrap=True)
+
+
+def _document(
+    results: Results, state: states.ClusterState, machines: Sequence[model.Machine], *, is_complete: bool
+) -> dict[str, object]:
+    inventory, changed = results[Machines].inventory, Changed.in_total(results)
+    verified = results.find(verify.Result) or verify.Result(nodes=(), checks=())
+    nodes = {node.name: node for node in verified.nodes}
+    return {
+        "cluster": inventory.settings.name,
+        "kubeforge_version": __version__,
+        "api_url": inventory.api_url,
+        "kubeconfig": str(state.kubeconfig),
+        "complete": is_complete and not results[LeftOut].names,
+        "changed": changed != Changed(),
+        "machines": [
+            {
+                "name": machine.name,
+                "address": machine.address,
+                "groups": machine.groups,
+                "changes": changed.machines.get(machine.name, 0),
+                "node": nodes.get(machine.name),
+            }
+            for machine in machines
+        ],
+        "stages": [{"name": name, "seconds": round(seconds, 1)} for name, seconds in results.times],
+        "checks": verified.checks,
+        "left_out": results[LeftOut].names,
+        "next_steps": results[migration.FollowUps].lines,
+    }
 
 
 def _print_summary(results: Results, state: states.ClusterState, machines: Sequence[model.Machine]) -> None:

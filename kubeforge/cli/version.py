@@ -1,6 +1,10 @@
 """`kubeforge version`."""
 
+import json
 import sys
+from typing import Annotated, Literal
+
+import typer
 
 import control_plane
 from kubeforge import terminal
@@ -11,6 +15,15 @@ def version_text() -> str:
     return f"kubeforge {control_plane.__version__} (Kubernetes {minor_version})"
 
 
-def version() -> None:
+def version(
+    form: Annotated[
+        Literal["text", "json"], typer.Option("--output", "-o", help="With json, print one JSON document.")
+    ] = "text",
+) -> None:
     """Print the version."""
-    sys.stdout.write(f"{terminal.escape(version_text())}\n")  # `output` is slow to import.
+    document = {
+        "kubeforge_version": control_plane.__version__,
+        "kubernetes_version": control_plane.KUBERNETES_VERSION,
+    }
+    text = json.dumps(document, indent=2) if form == "json" else version_text()
+    sys.stdout.write(f"{terminal.escape(text)}\n")  # `output` is slow to import.

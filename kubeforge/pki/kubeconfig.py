@@ -15,6 +15,7 @@ def render(
     pair: certificates.Pair | None = None,
     token: str = "",
     file: str = "",
+    namespace: str = "",
     mergeable: bool = False,
 ) -> str:
     """Return a kubeconfig whose user has the certificate `pair`, the bearer `token`, or what is in `file`.
@@ -32,6 +33,7 @@ def render(
         }
     context = f"{user}@{cluster}"
     entry = context if mergeable else user
+    selected = {"cluster": cluster, "user": entry} | ({"namespace": namespace} if namespace else {})
     document = {
         "apiVersion": "v1",
         "kind": "Config",
@@ -41,7 +43,7 @@ def render(
                 "cluster": {"certificate-authority-data": base64.b64encode(ca).decode(), "server": server},
             }
         ],
-        "contexts": [{"name": context, "context": {"cluster": cluster, "user": entry}}],
+        "contexts": [{"name": context, "context": selected}],
         "current-context": context,
         "preferences": {},
         "users": [{"name": entry, "user": credentials}],

@@ -247,7 +247,7 @@ def renew_pod_tokens(
                 f"pods on {', '.join(machine.name for machine in pending_machines)} have no new tokens yet",
                 hint="nothing is lost, because both keys are trusted; run the same command again",
             )
-            wait.sleep_sync(error.message, error=error)
+            wait.sleep_sync("waiting until the pods have new tokens", error=error)
     progress("", "waiting for pods to use their new tokens")
     waiting.sleep_sync(TOKEN_REREAD_SECONDS)
 

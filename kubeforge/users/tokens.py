@@ -2,8 +2,12 @@
 
 Upstream's API server does not know these tokens, so users can also get client certificates. Kubernetes cannot
 revoke those, and their records only show that they exist.
+
+A kubeconfig's role is bound to a group that is named after its record. A binding to the user's name would
+outlive it, and apply to the next kubeconfig of that name.
 """
 
+import contextlib
 import datetime
 import secrets
 
@@ -36,6 +40,18 @@ class Credential(msgspec.Struct, frozen=True, kw_only=True):
     groups: tuple[str, ...]
     expires: datetime.datetime
     is_certificate: bool = False
+    namespace: str = ""
+    role: str = ""
+
+
+class Access(msgspec.Struct, frozen=True):
+    """A kubeconfig's namespace, and the ClusterRole or Role that it has there."""
+
+    namespace: str = ""
+    role: str = ""
+
+
+_NO_ACCESS = Access()
 
 
 def check(user: str, groups: tuple[str, ...], lifetime: datetime.timedelta) -> None:
@@ -59,6 +75,8 @@ def credential_from_record(record: Object) -> Credential:
         groups=tuple(group for group in data["groups"].split(",") if group),
         expires=datetime.datetime.strptime(data["expires"], _TIME_FORMAT).replace(tzinfo=datetime.UTC),
         is_certificate=data.get("type") == "certificate",
+        namespace=data.get("namespace", ""),
+        role=data.get("role", ""),
     )
 
 
@@ -78,12 +96,65 @@ async def list_credentials(api: rest.Client, now: datetime.datetime) -> tuple[Cr
     )
 
 
-def _new_record(user: str, groups: tuple[str, ...], expires: datetime.datetime, **data: str) -> Object:
+def _new_record(
+    user: str, groups: tuple[str, ...], expires: datetime.datetime, access: Access, **data: str
+) -> Object:
     name = "kubeforge-user-" + "".join(secrets.choice(_ALPHABET) for _ in range(10))
+    data |= msgspec.structs.asdict(access) if access.role else {}
     return {
         "metadata": {"name": name, "namespace": NAMESPACE, "labels": LABELS},
         "data": {"user": user, "groups": ",".join(groups), "expires": expires.strftime(_TIME_FORMAT), **data},
     }
+
+
+def _signed_groups(credential: Credential) -> tuple[str, ...]:
+    return (*credential.groups, credential.record) if credential.role else credential.groups
+
+
+async def _create_record(api: rest.Client, record: Object, access: Access) -> Object:
+    """Create the record, and the binding of its role.
+
+    Raises: errors.UsageError if the namespace or the role does not exist.
+    """
+    if access.namespace and not await _exists(api, api_resources.NAMESPACES, access.namespace):
+        raise errors.UsageError(
+            f"the namespace {access.namespace} does not exist",
+            hint=f"create it with: kubectl create namespace {access.namespace}",
+        )
+    kind = await _role_kind(api, access) if access.role else ""
+    created: Object = await api.create(api_resources.CONFIG_MAPS, record, NAMESPACE)
+    if kind:
+        name, group = record["metadata"]["name"], api_resources.ROLES.group
+        binding = {
+            "metadata": {"name": name, "annotations": {"kubeforge.io/user": record["data"]["user"]}},
+            "roleRef": {"apiGroup": group, "kind": kind, "name": access.role},
+            "subjects": [{"apiGroup": group, "kind": "Group", "name": name}],
+        }
+        try:
+            await api.create(api_resources.ROLE_BINDINGS, binding, access.namespace)
+        except api_errors.StatusError:
+            await _delete_record(api, credential_from_record(created))
+            raise
+    return created
+
+
+async def _role_kind(api: rest.Client, access: Access) -> str:
+    """Prefer the ClusterRole, because the namespace's tenants could create a Role of the same name."""
+    if await _exists(api, api_resources.CLUSTER_ROLES, access.role):
+        return "ClusterRole"
+    if await _exists(api, api_resources.ROLES, access.role, access.namespace):
+        return "Role"
+    raise errors.UsageError(
+        f"{access.role} is neither a ClusterRole nor a Role in the namespace {access.namespace}",
+        hint="the built-in roles are view, edit and admin",
+    )
+
+
+async def _exists(
+    api: rest.Client, resource: api_resources.GroupVersionResource, name: str, namespace: str = ""
+) -> bool:
+    found = await api.list(resource, namespace, field_selector=f"metadata.name={name}")
+    return any(item["metadata"]["name"] == name for item in found.items)
 
 
 async def issue_certificate_kubeconfig(
@@ -92,28 +163,34 @@ async def issue_certificate_kubeconfig(
     user: str,
     groups: tuple[str, ...],
     expires: datetime.datetime,
+    access: Access = _NO_ACCESS,
 ) -> str:
     """Issue a client certificate for `user` and return a kubeconfig with it.
 
     Raises: errors.UsageError if the CA expires earlier, errors.VerifyError if it cannot be recorded.
     """
     ca = (state.pki_dir / "ca.crt").read_bytes()
+    record = _new_record(user, groups, expires, access, type="certificate")
     try:
         pair = user_certificate.issue(
             certificates.load_ca(certificates.Pair(ca, (state.pki_dir / "ca.key").read_bytes())),
             user,
-            groups,
+            _signed_groups(credential_from_record(record)),
             datetime.datetime.now(datetime.UTC),
             expires,
         )
     except ValueError as error:
         raise errors.UsageError(f"no certificate can be issued for {user}: {error}") from error
     async with api_session.session(state) as api:
-        await api.create(
-            api_resources.CONFIG_MAPS, _new_record(user, groups, expires, type="certificate"), NAMESPACE
-        )
+        await _create_record(api, record, access)
     return kubeconfig.render(
-        cluster=inventory.settings.name, server=inventory.api_url, ca=ca, user=user, pair=pair, mergeable=True
+        cluster=inventory.settings.name,
+        server=inventory.api_url,
+        ca=ca,
+        user=user,
+        pair=pair,
+        namespace=access.namespace,
+        mergeable=True,
     )
 
 
@@ -123,6 +200,7 @@ async def issue_kubeconfig(
     user: str,
     groups: tuple[str, ...],
     expires: datetime.datetime,
+    access: Access = _NO_ACCESS,
 ) -> str:
     """Issue a token for `user` and return a kubeconfig with it.
 
@@ -134,14 +212,14 @@ async def issue_kubeconfig(
             hint="add --certificate for a client certificate, which cannot be revoked before it expires; or "
             "use OIDC",
         )
-    record = _new_record(user, groups, expires)
+    record = _new_record(user, groups, expires, access)
     name = record["metadata"]["name"]
     async with api_session.session(state) as api:
-        created_record = await api.create(api_resources.CONFIG_MAPS, record, NAMESPACE)
+        created_record = await _create_record(api, record, access)
         token = user_token.sign_user_token(
             certificates.load_key((state.pki_dir / "sa.key").read_bytes()),
             user=user,
-            groups=groups,
+            groups=_signed_groups(credential_from_record(record)),
             record=name,
             uid=created_record["metadata"]["uid"],
             expires=expires,
@@ -163,25 +241,35 @@ async def issue_kubeconfig(
         ca=ca,
         user=user,
         token=token,
+        namespace=access.namespace,
         mergeable=True,
     )
 
 
 async def revoke_credentials(api: rest.Client, user: str, now: datetime.datetime) -> int:
-    """Revoke all tokens of `user`, and return their number."""
-    user_credentials = [
-        credential
-        for credential in await list_credentials(api, now)
-        if credential.user == user and not credential.is_certificate
-    ]
-    for credential in user_credentials:
-        await _delete_record(api, credential)
-    return len(user_credentials)
+    """Revoke all tokens of `user` and the roles of their certificates, and return the number of tokens."""
+    credentials = [credential for credential in await list_credentials(api, now) if credential.user == user]
+    for credential in credentials:
+        if not credential.is_certificate:
+            await _delete_record(api, credential)
+        elif credential.role:
+            await _delete(api, api_resources.ROLE_BINDINGS, credential.record, credential.namespace)
+    return sum(not credential.is_certificate for credential in credentials)
 
 
 async def _delete_record(api: rest.Client, credential: Credential) -> None:
+    await _delete(api, api_resources.CONFIG_MAPS, credential.record, NAMESPACE)
+    if credential.role:
+        # Nobody is in its group any more, so a webhook that keeps the binding must not fail a revocation.
+        with contextlib.suppress(api_errors.StatusError):
+            await api.delete(api_resources.ROLE_BINDINGS, credential.record, credential.namespace)
+
+
+async def _delete(
+    api: rest.Client, resource: api_resources.GroupVersionResource, name: str, namespace: str
+) -> None:
     try:
-        await api.delete(api_resources.CONFIG_MAPS, credential.record, NAMESPACE)
+        await api.delete(resource, name, namespace)
     except api_errors.StatusError as error:
         if not api_errors.is_not_found(error):
             raise

@@ -440,4 +440,4 @@ def wait_for_login(arguments: Sequence[str], machine: str) -> None:
             machine=machine,
             hint="check that cloud.access.ssh_from includes the address that you connect from",
         )
-        wait.sleep_sync(last_error, error=error)
+        wait.sleep_sync(f"waiting for SSH on {machine}: {last_error}", error=error)

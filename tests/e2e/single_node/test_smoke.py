@@ -1,6 +1,7 @@
 """The main job, as `make test` runs it: a real single-node cluster comes up, serves a pod, and goes away."""
 
 import contextlib
+import json
 import os
 import shlex
 import subprocess
@@ -20,6 +21,7 @@ from tests.e2e.cluster import (
     copy_inventory,
     eventually,
     free_network_prefix,
+    kubectl_path,
     kubeforge_command,
     pod,
     run,
@@ -104,6 +106,47 @@ def test_plan_shows_a_migration_beside_a_machine_that_does_not_exist_yet(cluster
         cluster.inventory.write_text(original)
     assert "create the machine" in planned and "from 10.244.0.0/16 to 10.1.0.0/16" in planned
     assert "kubeforge up --allow-pod-restarts" in planned
+
+
+def test_up_and_the_lists_print_one_json_document(cluster: Cluster) -> None:
+    result = cluster.kubeforge("up", "-o", "json", seconds=300)
+    report = json.loads(result.stdout)
+    assert report["complete"] and not report["changed"] and "verify: done" in result.stderr
+    assert report["machines"][0]["node"]["ready"] and "cluster DNS resolves names" in report["checks"]
+    images = json.loads(cluster.kubeforge("images list", "-o", "json").stdout)
+    assert any("pause" in image["name"] and image["size"] for image in images["images"])
+    assert json.loads(cluster.kubeforge("backup", "--list", "-o", "json").stdout)["backups"]
+
+
+def test_role_belongs_to_one_kubeconfig_and_one_namespace(cluster: Cluster, tmp_path: Path) -> None:
+    def issue(name: str, *options: str) -> Path:
+        (tmp_path / name).write_text(cluster.kubeforge("kubeconfig", "--user", "ana", *options).stdout)
+        return tmp_path / name
+
+    def may(kubeconfig: Path, *question: str) -> bool:
+        return (
+            run(
+                kubectl_path(), "--kubeconfig", kubeconfig, "auth", "can-i", *question, expect=None
+            ).returncode
+            == 0
+        )
+
+    cluster.kubectl("create", "namespace", "team")
+    for missing in (("-n", "teams", "--role", "view"), ("-n", "team", "--role", "viewer")):
+        refused = cluster.kubeforge("kubeconfig", "--user", "ana", *missing, expect=None)
+        assert refused.returncode and not refused.stdout and "hint:" in refused.stderr
+    viewer = issue("viewer", "-n", "team", "--role", "view")
+    editor = issue("editor", "-n", "team", "--role", "edit", "--certificate")
+    eventually(lambda: may(editor, "delete", "pods"), "the role")
+    assert may(viewer, "list", "volumesnapshots") and may(
+        viewer, "list", "httproutes.gateway.networking.k8s.io"
+    )
+    assert not may(viewer, "delete", "pods") and not may(viewer, "list", "pods", "-n", "default")
+    listed = json.loads(cluster.kubeforge("kubeconfig", "--list", "-o", "json").stdout)["users"]
+    assert sorted((user["role"], user["groups"]) for user in listed) == [("edit", []), ("view", [])]
+    cluster.kubeforge("kubeconfig", "--revoke", "ana", expect=None)  # The certificate stays valid.
+    assert cluster.kubectl("-n", "team", "get", "rolebindings", "-o", "name") == ""
+    eventually(lambda: not may(editor, "delete", "pods"), "the end of the role")
 
 
 def test_node_container_runs_in_top_level_cgroup(cluster: Cluster) -> None:

@@ -1,5 +1,6 @@
 """There is one version, and every place shows it. `--help` shows every command with its whole summary."""
 
+import json
 import tomllib
 from pathlib import Path
 
@@ -23,6 +24,8 @@ def test_version_is_defined_once_and_shown_by_version_command(capsys):
     )
     assert main.run(["version"]) == 0
     assert capsys.readouterr().out.startswith(f"kubeforge {version} ")
+    assert main.run(["version", "-o", "json"]) == 0
+    assert json.loads(capsys.readouterr().out)["kubeforge_version"] == version
 
 
 def test_newest_release_in_the_changelog_is_this_version():

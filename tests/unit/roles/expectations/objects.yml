@@ -31,6 +31,8 @@ administrators and the API server have their permissions:
   default/cp1 ClusterRoleBinding:kubeforge:kubelet-api-admin: |
     roleRef.name=system:kubelet-api-admin
     subjects.name=kube-apiserver-kubelet-client
+viewers see routes and snapshots:
+  default/cp1 ClusterRole:kubeforge:aggregate-to-view: ...httproutes...volumesnapshots...
 cluster DNS has a Service without pods:
   default/cp1 Service:kube-dns: |
     spec.clusterIP=10.96.0.10
