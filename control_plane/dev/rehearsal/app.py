@@ -14,7 +14,7 @@ from typing import Final, NoReturn, cast
 
 import msgspec
 
-from control_plane.api import errors, scheme, v1
+from control_plane.api import errors, meta, scheme, v1
 from control_plane.api.resources import GroupVersionResource
 from control_plane.apiserver.storage.encryption import transformer
 from control_plane.apiserver.storage.interface import Entry
@@ -92,8 +92,7 @@ class _Rehearsal:
             old_entries = self._stored_entries()
             await self._report_unserved_objects(old_entries)
             if self._request.only_serves:
-                await self._list_everything()
-                served = len(old_entries.keys() & self._snapshot_contents.loaded_keys)
+                served = await self._list_everything()
                 report = protocol.Report(objects=served, pods=0, findings=self._findings.to_tuple())
                 _send_and_exit(protocol.Message(report=report))
             try:
@@ -142,21 +141,39 @@ class _Rehearsal:
             if stored_value is not None:
                 await self._cluster_copy.backend.delete(key, stored_value.revision)
 
-    async def _list_everything(self) -> None:
-        """Requests all objects as a client would. At a low priority, a timeout would prove nothing."""
+    async def _list_everything(self) -> int:
+        """Requests all objects as a client would, and returns how many of the snapshot's have arrived.
+
+        At a low priority, a timeout would prove nothing.
+        """
         await self._cluster_copy.api_server.post_start_hooks.all_finished_event.wait()
-        client = self._cluster_copy.admin_client()
+        client, loaded, served = (
+            self._cluster_copy.admin_client(),
+            set(self._snapshot_contents.loaded_keys),
+            0,
+        )
         for item in self._stored_resources():
             resource = GroupVersionResource(
                 item.group, item.version, item.resource, item.kind, item.namespaced
             )
             try:
                 page = await client.list(resource, limit=_PAGE_SIZE)
+                listed = set(map(meta.key_of, page.items))
                 while page.continue_token:
                     page = await client.list(resource, limit=_PAGE_SIZE, continue_token=page.continue_token)
+                    listed.update(map(meta.key_of, page.items))
             except errors.StatusError as error:
                 severity: protocol.Severity = "destructive" if error.code == 500 else "not-rehearsed"
                 self._findings.add(severity, "resources that cannot be listed", item.group_resource)
+                continue
+            for entry in (entry for entry in self._store.scan(item.storage_prefix) if entry.key in loaded):
+                if meta.ObjectKey(entry.namespace, entry.name) in listed:
+                    served += 1
+                else:
+                    self._findings.add(
+                        "destructive", "missing from lists", entry.key.removeprefix("/registry/")
+                    )
+        return served
 
     def _report_external_servers(self) -> None:
         """Reports the objects whose effect depends on a server that the copy cannot reach."""

@@ -31,10 +31,13 @@ class Proof(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Summary(msgspec.Struct, frozen=True):
-    """The proofs of the newest backup that has passed, and of a later one that has failed."""
+    """The proofs of the newest backup that has passed, of a later one that has failed, and of the
+    newest of all if that could not run.
+    """
 
     passed: Proof | None = None
     failed: Proof | None = None
+    incomplete: Proof | None = None
 
 
 def file_name(cluster: str) -> str:
@@ -43,9 +46,11 @@ def file_name(cluster: str) -> str:
 
 def summarize(proofs: Collection[Proof]) -> Summary:
     conclusive = sorted((item for item in proofs if item.outcome != "incomplete"), key=lambda p: p.backup)
+    newest = max(proofs, key=lambda proof: proof.backup, default=None)
     return Summary(
         passed=next((proof for proof in reversed(conclusive) if proof.outcome == "passed"), None),
         failed=conclusive[-1] if conclusive and conclusive[-1].outcome == "failed" else None,
+        incomplete=newest if newest and newest.outcome == "incomplete" else None,
     )
 
 

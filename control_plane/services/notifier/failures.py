@@ -52,9 +52,10 @@ async def in_cluster(client: Client, sources: Sources) -> dict[str, str]:
     if sources.is_shared and (last := record.read(data.get("data"))) and last.failed:
         failing["backup"] = last.reason
     for machine, summary in proofs.read_summaries(data.get("data") or {}).items():
-        if proof := summary.failed:
+        if proof := summary.failed or summary.incomplete:
             subject = f"proof of the backup on {machine}" if machine else "proof of the backup"
-            failing[subject] = f"{proof.backup}: {proof.detail}"
+            prefix = "the proof cannot run: " * (proof.outcome == "incomplete")
+            failing[subject] = f"{proof.backup}: {prefix}{proof.detail}"
     for pv in (await client.list(PERSISTENT_VOLUMES)).items if sources.volumes else ():
         if records.node_of(pv):
             # A node writes the claimRef of its volumes, and the record of subjects has one on each line.

@@ -122,11 +122,13 @@ def test_lost_key_fails_the_proof_keeps_older_backups_and_is_reported_once(
     assert [item.outcome for item in judge().proofs] == ["pending"] and not judge().problems
     report = prove()
     assert report.proofs[0].outcome == "incomplete" and report.warnings and not report.problems
+    subject = "proof of the backup on m1"
+    assert notify(kubeconfig, receiver, tmp_path, "m1") == [("failed", subject)]
 
     monkeypatch.setattr(disk_reserve, "free_bytes", lambda _: 1 << 30)
     (first,) = prove().proofs
     assert (first.outcome, first.detail) == ("passed", "") and first.objects > 100
-    assert notify(kubeconfig, receiver, tmp_path, "m1") == []
+    assert notify(kubeconfig, receiver, tmp_path, "m1") == [("resolved", subject)]
 
     configure(OTHER_KEY)
     back_up(3)
@@ -137,7 +139,7 @@ def test_lost_key_fails_the_proof_keeps_older_backups_and_is_reported_once(
     receiver.status = 500
     with pytest.raises(webhook.DeliveryError, match="HTTP 500"):
         notify(kubeconfig, receiver, tmp_path, "m1")
-    receiver.status, subject = 200, "proof of the backup on m1"
+    receiver.status = 200
     assert notify(kubeconfig, receiver, tmp_path, "m1", "m2", "m3") == [("failed", subject)]
     assert notify(kubeconfig, receiver, tmp_path, "m1", "m2", "m3") == []
 
