@@ -38,6 +38,7 @@ nav:
       - plan.md
       - rollouts.md
       - guarantees.md
+      - patching.md
       - upgrade.md
       - upgrade-notes.md
       - migrations.md

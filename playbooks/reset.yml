@@ -100,6 +100,7 @@
           - /etc/systemd/logind.conf.d/99-kubelet.conf
           - /etc/systemd/logind.conf.d/zz-kubelet.conf
           - /etc/tmpfiles.d/kubeforge-network.conf
+          - /etc/apt/apt.conf.d/05kubeforge
           - /etc/apt/apt.conf.d/52kubeforge
           - /etc/apt/apt.conf.d/52kubeforge-python
           - /etc/apt/apt.conf.d/99proxy-kubeforge

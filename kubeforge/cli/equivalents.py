@@ -38,6 +38,7 @@ HINTS = {
         "`kubeforge recover-etcd` recovers from lost quorum, and `kubeforge restore` restores a backup"
     ),
     "killall shutdown halt": "`kubeforge stop` shuts the cluster down, and `kubeforge start` starts it again",
+    "patch": "`kubeforge up --packages=security` installs OS updates, and reboots where needed",
     "downgrade": "`kubeforge rollback` returns to the previous KubeForge release",
     "import migrate": (
         "`kubeforge init --from` converts another installer's file, and `kubeforge adopt` takes over a "

@@ -1,5 +1,6 @@
 """The layout of `--help`. The commands are grouped by task, each with a summary that fits on one line."""
 
+import itertools
 import re
 from typing import Any
 
@@ -10,6 +11,8 @@ from kubeforge.cli import equivalents
 
 DEV_CONTEXT = {"allow_interspersed_args": False, "help_option_names": ["-h", "--help"]}
 """The parser's settings for `dev`. Arguments after its options belong to the user's command."""
+_OPTIONAL_VALUES = {"--packages": "cluster"}
+"""The values that options have if they are given without one, which Typer does not support."""
 SECTIONS = {
     "Create and change a cluster": {
         "init": "Write an inventory to start from.",
@@ -19,6 +22,7 @@ SECTIONS = {
         "adopt": "Take over a kubeadm or kubespray cluster.",
         "remove": "Drain machines and remove them from the cluster.",
         "rollback": "Return to the previous KubeForge release.",
+        "reboot": "Drain and reboot machines in turn.",
         "stop": "Shut the whole cluster down.",
         "start": "Start a stopped cluster.",
         "watch": "Reconcile the cluster continuously.",
@@ -62,7 +66,15 @@ def help_record(parameter: Any, context: Any) -> tuple[str, str] | None:
 
 
 class Command(typer.core.TyperCommand):
-    """A command whose help names no Python types."""
+    """A command whose help names no Python types, and whose options can have optional values."""
+
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        optional = _OPTIONAL_VALUES.keys() & {name for param in self.params for name in param.opts}
+        completed = [
+            f"{word}={_OPTIONAL_VALUES[word]}" if word in optional and following.startswith("-") else word
+            for word, following in itertools.pairwise([*args, "-"])
+        ]
+        return super().parse_args(ctx, completed)
 
     def collect_usage_pieces(self, ctx: Any) -> list[str]:
         """Typer would add its own braces and dots to each argument's metavar."""

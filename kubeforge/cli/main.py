@@ -26,6 +26,7 @@ COMMANDS = (
     "remove",
     "rotate",
     "rollback",
+    "reboot",
     "stop",
     "start",
     "down",

@@ -23,6 +23,7 @@ from kubeforge.inventory import load
 from kubeforge.inventory.model import Inventory
 from kubeforge.providers import provisioning
 from kubeforge.rehearsal import configuration, report, runner
+from kubeforge.rollout import machine_updates
 from kubeforge.state import local as states
 from kubeforge.volumes import preview
 
@@ -56,10 +57,7 @@ def plan(
             "--allow-pod-restarts", help="Also show the steps that give existing nodes a new CIDR mask size."
         ),
     ] = False,
-    packages: Annotated[
-        bool,
-        typer.Option("--packages", help="Also show what the reboots of `up --packages` would do to pods."),
-    ] = False,
+    packages: scope.Packages = None,
 ) -> None:
     """Show what `up` would do to workloads, and change on each machine. Exits with 0 if there is nothing to
     do, otherwise with 2."""
@@ -87,7 +85,7 @@ def plan(
                 view.step,
                 scope=run_scope,
                 allows_pod_restarts=allow_pod_restarts,
-                packages=packages,
+                packages=packages or "",
             )
             result = found.plan
             volume_lines = preview.lines(cluster_inventory, state, result.disruption.removed, common.now())
@@ -159,7 +157,7 @@ def plan(
     items = sum(len(machine.items) for machine in result.machines) + len(result.cluster)
     command = "kubeforge up" if limit is None else f"kubeforge up --limit {shlex.quote(limit)}"
     command += " --allow-pod-restarts" if result.needs("pod_restarts") else ""
-    command += " --packages" if packages else ""
+    command += machine_updates.flag(packages or "")
     is_held = guard.is_held_by_pdb(result.effects)
     command += (
         f" {guard.FLAG}" if result.needs("downtime") and not (is_held or result.needs("data_loss")) else ""

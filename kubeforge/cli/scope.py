@@ -1,6 +1,6 @@
 """The options that `up` and `plan` share: which machines to change, and how much to run and print."""
 
-from typing import Annotated
+from typing import Annotated, Literal
 
 import typer
 
@@ -18,6 +18,16 @@ Limit = Annotated[
     ),
 ]
 Full = Annotated[bool, typer.Option("--full", help="Run all roles, also on machines that are unchanged.")]
+Packages = Annotated[
+    Literal["cluster", "security", "all"] | None,
+    typer.Option(
+        "--packages",
+        metavar="[cluster|security|all]",
+        help="Include the distribution's updates, and the reboots that they need. `cluster`, the default, "
+        "means etcd, containerd, runc, HAProxy, keepalived and the kernel.",
+        show_default=False,
+    ),
+]
 Verbose = Annotated[
     bool, typer.Option("--verbose", "-v", help="Without a terminal, print every step of every machine.")
 ]

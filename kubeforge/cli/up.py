@@ -32,13 +32,7 @@ def up(
             show_default=False,
         ),
     ] = "",
-    packages: Annotated[
-        bool,
-        typer.Option(
-            "--packages",
-            help="Also update etcd, containerd, runc, HAProxy and the kernel, in a rolling update.",
-        ),
-    ] = False,
+    packages: scope.Packages = None,
     yes: Annotated[
         bool, typer.Option("--yes", "-y", help="Do not ask before removing machines or switching components.")
     ] = False,
@@ -92,7 +86,7 @@ def up(
                     cluster_inventory,
                     lambda: common.open_cluster(inventory)[0],
                     steps,
-                    packages=packages,
+                    packages=packages or "",
                 )
 
         results = execution.asking(apply, given)

@@ -10,6 +10,7 @@ from kubeforge.change.step import Context, Results
 from kubeforge.commands import up
 from kubeforge.health import verify
 from kubeforge.inventory import clouds, model
+from kubeforge.rollout.machine_updates import Selection
 
 
 def run(
@@ -18,7 +19,7 @@ def run(
     load: Callable[[], model.Inventory],
     steps: up.Steps = up.STEPS,
     *,
-    packages: bool = False,
+    packages: Selection = "",
     may_migrate: bool = False,
 ) -> Results:
     """Run `steps` until no machine needs replacing. `load` rereads the inventory between runs.
@@ -41,6 +42,6 @@ def run(
         if not names or not attempts_left:
             break
         context.reporter.note(f"control plane: still to be replaced: {', '.join(names)}")
-        inventory, packages = load(), False
+        inventory, packages = load(), ""
     results.times = list(times.items())
     return results

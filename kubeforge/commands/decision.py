@@ -10,17 +10,18 @@ from kubeforge.inventory.members import Member
 from kubeforge.inventory.model import Inventory
 from kubeforge.membership import removal_plan
 from kubeforge.preflight import facts
-from kubeforge.rollout import upgrade
+from kubeforge.rollout import machine_updates, upgrade
 
 RESTART_FLAG = "--allow-pod-restarts"
 
 
 def decide(wanted: Inventory, observed: Observed) -> plans.Plan:
     """Return the plan of the request's steps."""
+    command = f"kubeforge up{machine_updates.flag(observed.request.packages)}"
     return plans.Plan(
         inventory=observed.inventory,
         changes=plans.changes_of(observed.request.steps, wanted, observed),
-        command=f"kubeforge up {RESTART_FLAG}" if observed.migration else "kubeforge up",
+        command=f"{command} {RESTART_FLAG}" if observed.migration else command,
         nodes=wanted,
         # A migration's steps were checked together, and without the datastore no pod is known any more.
         checks_workloads=not (wanted.derived.migration or observed.loss),

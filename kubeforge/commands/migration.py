@@ -22,6 +22,7 @@ from kubeforge.inventory import model
 from kubeforge.migrations import interface, kinds, record, schedule
 from kubeforge.pki import issuing
 from kubeforge.providers import provisioning
+from kubeforge.rollout.machine_updates import Selection
 from kubeforge.ssh import client as ssh
 from kubeforge.state import local as states
 from kubeforge.workloads import recovery
@@ -39,7 +40,7 @@ def run(
     load: Callable[[], model.Inventory],
     steps: up.Steps = up.STEPS,
     *,
-    packages: bool = False,
+    packages: Selection = "",
 ) -> Results:
     """Run `steps`, after any migration that is unfinished or due. `load` rereads the inventory.
 

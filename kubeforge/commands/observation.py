@@ -1,6 +1,7 @@
 """Reads what a plan is decided from. It changes no machine, no API object and no key.
 
 In the state directory it only keeps caches, new host keys, and the cluster's identity if that is missing.
+For OS updates, it refreshes apt's package lists on the machines.
 """
 
 import datetime
@@ -30,7 +31,7 @@ from kubeforge.preflight import checks, facts, inspection, ownership, runtime_pa
 from kubeforge.preflight.facts import Facts
 from kubeforge.protections import survey
 from kubeforge.protections.model import Findings
-from kubeforge.rollout import feature_removal, gateway_ports, software, upgrade
+from kubeforge.rollout import feature_removal, gateway_ports, machine_updates, software, upgrade
 from kubeforge.rollout.software import Changes
 from kubeforge.software import selection as software_stage
 from kubeforge.software.bundle import release
@@ -54,7 +55,7 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
     steps: tuple[Step[Observed, Any], ...]
     scope: selection.Scope = selection.Scope()
     consent: Consent = NO_CONSENT
-    packages: bool = False
+    packages: machine_updates.Selection = ""
     may_migrate: bool = False
     addons: tuple[sources.Addon, ...] = ()
     leaving: tuple[str, ...] = ()
@@ -95,6 +96,7 @@ class Observed(msgspec.Struct, kw_only=True):
     migration: list[schedule.ScheduledStep] = []
     migration_risks: list[str] = []
     software: Changes = Changes()
+    os_updates: dict[str, machine_updates.Report] = {}
     nodes: frozenset[str] = frozenset()
     is_settled: bool = False
     objects: PendingObjects = msgspec.field(default_factory=PendingObjects)
@@ -183,13 +185,30 @@ def observe(
                 lambda text: progress("", text),
                 limit=request.scope.limit,
                 kept_packages=request.kept_packages,
-                updates_packages=request.packages,
+                updates_packages=bool(request.packages),
             )
+        if request.packages:
+            _observe_os_updates(observed, state, progress)
     if not observed.loss and not _has_failing_control_plane(observed):
         _observe_departures(observed, state)
         _observe_objects(observed, state, request)
         _observe_node_defaults(observed, state, request)
     return observed
+
+
+def _observe_os_updates(
+    observed: Observed, state: states.ClusterState, progress: inspection.Progress
+) -> None:
+    inventory, request = observed.inventory, observed.request
+    machines = [
+        machine
+        for machine in inventory.machines
+        if request.scope.includes_machine(machine.name)
+        and machine.name not in (*request.absent, *observed.new_names)
+        and machine_updates.uses_apt(inventory, observed.facts[machine.name])
+    ]
+    progress("", "looking for OS updates")
+    observed.os_updates = machine_updates.read(inventory, machines, state, request.packages, refreshes=True)
 
 
 def _read_records(wanted: model.Inventory, state: states.ClusterState, request: Request) -> Observed:

@@ -28,6 +28,7 @@ from kubeforge.inventory.model import Inventory
 from kubeforge.membership import recognition
 from kubeforge.progress import StepReporter
 from kubeforge.rollout import waves
+from kubeforge.rollout.machine_updates import Selection
 from kubeforge.state import journal, volume_keys
 from kubeforge.state import local as states
 
@@ -70,12 +71,11 @@ def run(
     after_adoption: bool = False,
     scope: selection.Scope = selection.Scope(),  # noqa: B008
     allows_pod_restarts: bool = False,
-    packages: bool = False,
+    packages: Selection = "",
 ) -> Preview:
     """Return the plan. With `after_adoption`, it is that of the `up` which ends an open adoption.
 
-    The changes to machines are those before a migration, or those of its current step. With `packages`,
-    every machine is assumed to need a reboot.
+    The changes to machines are those before a migration, or those of its current step.
 
     Raises: errors.KubeforgeError with the refusals that `up` would not ask about, or has no flag for.
     """

@@ -9,19 +9,23 @@ from kubeforge.effects.model import Disruption, Effects
 from kubeforge.inventory import model
 
 
+def _drains(inventory: model.Inventory, names: Collection[str]) -> Disruption:
+    if inventory.settings.upgrade.drain == "never":
+        return Disruption(rebooted={name: f"{name} is rebooted" for name in names})
+    return Disruption(drained={name: f"{name} is drained" for name in names})
+
+
 def drain_check(
-    context: Context, inventory: model.Inventory, command: str
+    context: Context,
+    inventory: model.Inventory,
+    command: str,
+    disruption_of: Callable[[model.Inventory, Collection[str]], Disruption] = _drains,
 ) -> Callable[[Collection[str]], None]:
     """Return the check. It assesses all nodes on first use, so that its cost does not grow with the waves."""
 
     @functools.cache
     def effects_of_draining_each_node() -> Effects:
-        disruption = Disruption()
-        names = [machine.name for machine in inventory.cluster]
-        if inventory.settings.upgrade.drain == "never":
-            disruption.rebooted |= {name: f"{name} is rebooted" for name in names}
-        else:
-            disruption.drained |= {name: f"{name} is drained" for name in names}
+        disruption = disruption_of(inventory, [machine.name for machine in inventory.cluster])
         context.reporter.step("", "checking the effect on workloads")
         return assessment.assess(context.state, inventory, disruption)
 

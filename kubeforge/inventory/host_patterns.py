@@ -8,8 +8,8 @@ from kubeforge import errors
 from kubeforge.inventory import model
 
 
-def resolve_host_pattern(inventory: model.Inventory, pattern: str) -> frozenset[str]:
-    """Return the names of the machines that match.
+def resolve_host_pattern(inventory: model.Inventory, pattern: str, option: str = "--limit") -> frozenset[str]:
+    """Return the names of the machines that match. Errors name the `option`.
 
     Raises: errors.UsageError if a part of the pattern or all of it matches nothing.
     """
@@ -33,11 +33,11 @@ def resolve_host_pattern(inventory: model.Inventory, pattern: str) -> frozenset[
             if not name.startswith("@") and not hosts._match_list(
                 [*hosts.hosts, *hosts.groups], hosts._split_subscript(name)[0]
             ):
-                raise errors.UsageError(f"--limit: {name!r} matches no machine or group", hint=hint)
+                raise errors.UsageError(f"{option}: {name!r} matches no machine or group", hint=hint)
         hosts.subset(pattern)
         names = frozenset(host.name for host in hosts.get_hosts()) if pattern.strip() else frozenset()
     except AnsibleError as error:
-        raise errors.UsageError(f"--limit: {error}", hint=hint) from error
+        raise errors.UsageError(f"{option}: {error}", hint=hint) from error
     if not names:
-        raise errors.UsageError(f"--limit {pattern!r} leaves no machine", hint=hint)
+        raise errors.UsageError(f"{option} {pattern!r} leaves no machine", hint=hint)
     return names

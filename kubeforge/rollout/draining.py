@@ -27,6 +27,18 @@ def drain_nodes_during_block(
 
     Raises: errors.VerifyError.
     """
+    drain_nodes(state, names, progress, consent)
+    yield
+    release_nodes(state, names)
+
+
+def drain_nodes(
+    state: states.ClusterState, names: Collection[str], progress: drain.Progress, consent: Consent
+) -> None:
+    """Drain nodes that will return, except those that an administrator has cordoned.
+
+    Raises: errors.VerifyError.
+    """
     schedulable_nodes = api_session.run(
         state, lambda api: _nodes_to_drain(api, names), patience=api_session.Patience.LONG
     )
@@ -39,13 +51,20 @@ def drain_nodes_during_block(
         patience=api_session.Patience.LONG,
         nodes_return=True,
     )
-    yield
-    api_session.run(
-        state,
-        lambda api: uncordon_nodes(api, schedulable_nodes),
-        hint=_UNCORDON_HINT,
-        patience=api_session.Patience.LONG,
-    )
+
+
+def release_nodes(state: states.ClusterState, names: Collection[str] | None) -> tuple[str, ...]:
+    """Undo our cordons of these nodes, or of all, and return the names of those that had one.
+
+    Raises: errors.VerifyError.
+    """
+
+    async def release(api: rest.Client) -> tuple[str, ...]:
+        nodes = {meta.name_of(node): node for node in (await api.list(NODES)).items}
+        selected = sorted(nodes if names is None else nodes.keys() & names)
+        return tuple([name for name in selected if await cordons.release(api, nodes[name])])
+
+    return api_session.run(state, release, hint=_UNCORDON_HINT, patience=api_session.Patience.LONG)
 
 
 def uncordon_drained_nodes(
@@ -57,17 +76,10 @@ def uncordon_drained_nodes(
 
     Raises: errors.VerifyError.
     """
-    removing = journal.removing(state) if inventory and inventory.derived.is_held_back else ()
-
-    async def uncordon_annotated_nodes(api: rest.Client) -> tuple[str, ...]:
-        nodes = {meta.name_of(node): node for node in (await api.list(NODES)).items}
-        names = [machine.name for machine in inventory.machines] if inventory else nodes
-        staying = sorted((nodes.keys() & names) - set(removing))
-        return tuple([name for name in staying if await cordons.release(api, nodes[name])])
-
-    return api_session.run(
-        state, uncordon_annotated_nodes, hint=_UNCORDON_HINT, patience=api_session.Patience.LONG
-    )
+    if inventory is None:
+        return release_nodes(state, None)
+    removing = journal.removing(state) if inventory.derived.is_held_back else ()
+    return release_nodes(state, {machine.name for machine in inventory.machines} - set(removing))
 
 
 async def uncordon_nodes(api: rest.Client, names: Collection[str]) -> None:

@@ -1,106 +1,106 @@
 """Installs OS updates and reboots where necessary, one wave of machines at a time."""
 
 import contextlib
-from collections.abc import Callable, Collection, Sequence
-from string.templatelib import Template
+from collections.abc import Callable, Collection, Mapping
 
-import paramiko
-
-from kubeforge import errors
-from kubeforge.consent import NO_CONSENT, Consent
-from kubeforge.converge import playbooks as converge
+from kubeforge import errors, fan_out
 from kubeforge.inventory import model
-from kubeforge.rollout import draining, rollout
+from kubeforge.rollout import draining, machine_updates, reboots, rollout
+from kubeforge.rollout.machine_updates import Report, Selection
 from kubeforge.rollout.waves import Wave, plan_waves
-from kubeforge.ssh import client as ssh
-from kubeforge.state import local as states
-
-PLAYBOOK = "playbooks/updates.yml"
-NEEDS_REBOOT_SCRIPT = Template(r"""
-systemd-detect-virt --quiet --container && exit 1
-[ -e /run/reboot-required ] && exit 0
-command -v linux-version >/dev/null || exit 1
-flavor() { echo "$1" | sed -E 's/^[^-]*(-([0-9][^-]*|rc[0-9]+|rpi[0-9]+))*-?//'; }
-running=$(uname -r)
-newest=$(for kernel in "$running" $(linux-version list); do
-  [ "$(flavor "$kernel")" = "$(flavor "$running")" ] && echo "$kernel"
-done | linux-version sort | tail -n 1)
-[ "$newest" != "$running" ]
-""")
-"""Succeeds if the distribution requests a reboot, or a newer kernel of the running flavor is installed.
-
-Raspberry Pi OS installs the flavors rpi-v8 and rpi-2712, and each model boots only one of them.
-"""
 
 
-def run(
-    inventory: model.Inventory,
-    state: states.ClusterState,
-    progress: rollout.Progress,
-    limit: Collection[str] | None = None,
-    check_drain: Callable[[Collection[str]], None] = lambda names: None,
-    consent: Consent = NO_CONSENT,
-) -> dict[str, int]:
-    """Update all machines, or those in `limit`. Returns the number of changed steps for each.
+class Rollout:
+    """After `run`, `installed` has the number of updated packages by machine, and `rebooted` the names.
 
-    `check_drain` can refuse to reboot nodes.
-
-    Raises: errors.ConvergeError, errors.VerifyError; the next run goes on with the machines that are left.
+    `check_drain` can refuse a reboot. This computer is never rebooted.
     """
-    settings = inventory.settings.upgrade
-    changed_by_machine: dict[str, int] = {}
 
-    def run_playbook(names: Sequence[str], tag: str) -> None:
-        result = converge.play(
-            inventory,
-            state,
-            progress,
-            playbook=PLAYBOOK,
-            log_name=f"updates-{names[0]}",
-            arguments=("--limit", ",".join(names), "--tags", tag),
+    def __init__(
+        self, rebooter: reboots.Rebooter, selection: Selection, check_drain: Callable[[Collection[str]], None]
+    ) -> None:
+        self._rebooter, self._selection, self._check_drain = rebooter, selection, check_drain
+        self._inventory, self._state, self._reporter = rebooter.inventory, rebooter.state, rebooter.reporter
+        self._command = rebooter.command
+        self._unfinished: set[str] = set()
+        self._this_computer: set[str] = set()
+        self.installed: dict[str, int] = {}
+        self.rebooted: list[str] = []
+
+    def run(self, reports: Mapping[str, Report]) -> None:
+        """Update the machines that have something to do, after those whose reboot was interrupted.
+
+        Raises: errors.ConvergeError, errors.VerifyError; the next run continues with the other machines.
+        """
+        inventory, entry = self._inventory, reboots.unfinished(self._state)
+        self._unfinished = set(entry.machines if entry and entry.command.startswith("kubeforge up") else ())
+        self._this_computer = {name for name, report in reports.items() if report.is_this_computer}
+        begun = [name for name in reboots.begun(self._state) if name in reports.keys() - self._this_computer]
+        due = [
+            name
+            for name, report in reports.items()
+            if report.has_work or report.reboot_reason(self._selection) or name in self._unfinished
+        ]
+        for wave in plan_waves(inventory.machines, begun, inventory.settings.upgrade.batch):
+            self._reboot(wave.machines)
+        rollout.run(
+            self._state,
+            plan_waves(inventory.machines, due, inventory.settings.upgrade.batch),
+            self._update_wave,
+            self._reporter.step,
+            "updating packages",
+            checks=rollout.Checks(inventory=inventory, command=self._command),
         )
-        for name, count in result.changed.items():
-            changed_by_machine[name] = changed_by_machine.get(name, 0) + count
 
-    def update_wave(wave: Wave) -> None:
-        with drain_if_needed(wave.machines, settings.drain == "always"):
-            run_playbook(wave.machines, "packages")
-        rebooting_names = [name for name in wave.machines if _needs_reboot(inventory, state, name)]
-        for machine in inventory.machines:
-            if machine.is_admin_host and machine.name in rebooting_names:
-                rebooting_names.remove(machine.name)
-                progress(machine.name, "needs a reboot; KubeForge is running on it, so reboot it yourself")
-        if rebooting_names:
-            check_drain(rebooting_names)
-            with drain_if_needed(rebooting_names, settings.drain != "never"):
-                run_playbook(rebooting_names, "reboot")
+    def _update_wave(self, wave: Wave) -> None:
+        inventory = self._inventory
+        machines = [machine for machine in inventory.machines if machine.name in wave.machines]
+        with contextlib.ExitStack() as stack:
+            if inventory.settings.upgrade.drain == "always" and reboots.drains(inventory):
+                self._check_drain(wave.machines)
+                stack.enter_context(
+                    draining.drain_nodes_during_block(
+                        self._state, wave.machines, self._reporter.step, self._rebooter.consent
+                    )
+                )
+            fan_out.run(self._install, machines)
+            names = []
+            for name, report in machine_updates.read(inventory, machines, self._state).items():
+                self._require_success(name, report)
+                reason = report.reboot_reason(self._selection)
+                if reason and name in self._this_computer:
+                    self._reporter.note(f"warning: {describe_own_reboot(name, reason)}")
+                elif reason and name in self.rebooted and not self.installed.get(name):
+                    self._reporter.note(f"warning: {name} still needs a reboot, because {reason}")
+                elif reason or (name in self._unfinished and name not in self.rebooted):
+                    names.append(name)
+            if names:
+                self._check_drain(names)
+                self._reboot(tuple(names))
 
-    def drain_if_needed(names: Sequence[str], should_drain: bool) -> contextlib.AbstractContextManager[None]:
-        return (
-            draining.drain_nodes_during_block(state, names, progress, consent)
-            if should_drain
-            else contextlib.nullcontext()
-        )
+    def _reboot(self, names: tuple[str, ...]) -> None:
+        self._rebooter.reboot(names)
+        self.rebooted += names
 
-    names = [machine.name for machine in inventory.machines if limit is None or machine.name in limit]
-    rollout.run(
-        state,
-        plan_waves(inventory.machines, names, settings.batch),
-        update_wave,
-        progress,
-        "updating packages",
-        checks=rollout.Checks(inventory=inventory, command="kubeforge up --packages"),
+    def _install(self, machine: model.Machine) -> None:
+        self._reporter.step(machine.name, "installing updates")
+        report = machine_updates.install(self._inventory, machine, self._state, self._selection)
+        self._require_success(machine.name, report)
+        self.installed[machine.name] = len(report.updates)
+        if report.updates:
+            self._reporter.note(f"{machine.name}: updated {', '.join(report.updates)}")
+
+    def _require_success(self, name: str, report: Report) -> None:
+        if report.error:
+            raise errors.ConvergeError(
+                f"{name}: the updates failed: {report.error}",
+                machine=name,
+                hint=f"correct that, and continue with: {self._command}",
+            )
+
+
+def describe_own_reboot(name: str, reason: str) -> str:
+    return (
+        f"{name} needs a reboot, because {reason}. KubeForge is running on it, so that takes a separate "
+        f"command: kubeforge reboot {name}"
     )
-    return changed_by_machine
-
-
-def _needs_reboot(inventory: model.Inventory, state: states.ClusterState, name: str) -> bool:
-    machine = inventory.find_machine(name)
-    assert machine is not None
-    try:
-        with ssh.connect(machine, state.known_hosts) as client:
-            return ssh.run(client, NEEDS_REBOOT_SCRIPT).code == 0
-    except (ssh.Unreachable, OSError, paramiko.SSHException) as error:
-        raise errors.ConvergeError(
-            f"{name}: cannot determine whether it needs a reboot: {error}", machine=name, hint="run again"
-        ) from error

@@ -41,9 +41,10 @@ class Checks(msgspec.Struct, frozen=True, kw_only=True):
     `changed` has the units that change, by machine. The first wave of each kind that changes a unit is
     watched, and with `runs_canary` it has to run a pod. With `runs_probes`, test objects show whether it
     still works for users. A rollout that is not `strict` waits only briefly for services, and continues
-    without them. `command` continues an unfinished rollout. If it `is_removal`, a unit's last wave is watched
-    too, because the other machines have done its work until then. `deadline` replaces `DEADLINE`. One that
-    `changes_release` first reverts what an interrupted rollout has left.
+    without them. `command` continues an unfinished rollout, and is empty if the caller keeps the journal. If
+    it `is_removal`, a unit's last wave is watched too, because the other machines have done its work until
+    then. `deadline` replaces `DEADLINE`. One that `changes_release` first reverts what an interrupted rollout
+    has left.
     """
 
     inventory: model.Inventory
@@ -118,7 +119,7 @@ def run(
                     gate.wait_until_healthy(initial_health, (), known_problems)
 
     def record_progress(current: Sequence[str] = (), *, has_stopped: bool = False) -> None:
-        if checks:
+        if checks and checks.command:
             done, remaining = outcome.split_names()
             journal.record_unfinished_rollout(
                 state, description, checks.command, done, remaining, has_stopped=has_stopped, current=current

@@ -18,6 +18,7 @@ from kubeforge.state import local as states
 
 ADOPTION, MIGRATION, ROTATION = "adoption", "migration", "rotation"
 REMOVAL, RESTORE, ROLLOUT, VOLUMES = "removal", "restore", "rollout", "volumes"
+REBOOT = "reboot"
 NAMESPACE = "namespace"
 """The restore of one namespace."""
 MISSING_VOLUMES = "missing-volumes"
@@ -32,6 +33,8 @@ _WAITS_FOR: Mapping[str, Collection[str]] = {
     "backup": (),
     "state": (),
     "doctor": (MIGRATION,),
+    # A reboot would lose the copies with which a rollout is reverted.
+    "reboot": (ADOPTION, MIGRATION, ROTATION, RESTORE, ROLLOUT, VOLUMES),
     "rollback": (ADOPTION, MIGRATION),
     "rotate": (ADOPTION, MIGRATION),
     NEW_ROTATION: (REMOVAL, RESTORE, ROLLOUT),
@@ -53,11 +56,23 @@ _KEY_FILES = {
 """The files in `pki_dir` that exist only while a key is rotated."""
 
 
+class Boot(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """The boot that a reboot ends, and what worked in it.
+
+    `heartbeat` is the last one of a node that was Ready. `pods` has the ready pods' containers by UID.
+    """
+
+    identity: str = ""
+    units: tuple[str, ...] = ()
+    heartbeat: str = ""
+    pods: dict[str, str] = {}
+
+
 class Entry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """Work that was interrupted or is still running, and the `command` that continues it.
 
-    `subject` names it in a sentence. `machines` are those that a removal has yet to remove, or those of a
-    rollout's current wave.
+    `subject` names it in a sentence. `machines` are those that a removal or a reboot has yet to finish, or
+    those of a rollout's current wave. `boots` has the machines whose reboot has begun.
     """
 
     kind: str
@@ -65,6 +80,7 @@ class Entry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     command: str = UP
     progress: str = ""
     machines: tuple[str, ...] = ()
+    boots: dict[str, Boot] = {}
 
     def __str__(self) -> str:
         progress = f" ({self.progress})" if self.progress else ""
@@ -123,6 +139,7 @@ def read(state: states.ClusterState) -> tuple[Entry, ...]:
             RESTORE,
             REMOVAL,
             ROLLOUT,
+            REBOOT,
             VOLUMES,
             MISSING_VOLUMES,
             NAMESPACE,

@@ -39,6 +39,7 @@ from kubeforge.status import (
     failed_pods,
     machine_status,
     problems,
+    waiting_updates,
 )
 from kubeforge.status.observation import ApiStatus, Status
 from kubeforge.status.problems import Severity
@@ -108,6 +109,7 @@ def collect_status(
         *copies.warnings,
         *backup_report.warnings,
         *end_of_life.end_of_life_warnings(inventory, versions, now.date()),
+        *waiting_updates.warnings({name: machine.updates for name, machine in statuses.items()}),
         *locks.update_notes(inventory, state, now),
         *cpython.update_notes(inventory.settings.software, state, now),
     )

@@ -12,12 +12,13 @@ from kubeforge.inventory import model
 from kubeforge.pki import expiry_report
 from kubeforge.preflight import datastore_state
 from kubeforge.remote_state import machines
+from kubeforge.rollout import machine_updates
 from kubeforge.software import end_of_life, installed
 from kubeforge.ssh import client as ssh
 from kubeforge.ssh import shell
 from kubeforge.state import identity
 from kubeforge.state import local as states
-from kubeforge.status import adoption_status
+from kubeforge.status import adoption_status, waiting_updates
 
 BGP_PREFIX = "BGP to "
 _READ_RELEASE_COMMAND = t"cat /etc/kubeforge/machine.json 2>/dev/null | tr -d '\\n'; echo"
@@ -41,6 +42,7 @@ class MachineStatus(msgspec.Struct, frozen=True):
     versions: dict[str, str] = {}
     upstream: dict[str, str] = {}
     datastore: datastore_state.State | None = None
+    updates: machine_updates.Report = msgspec.field(default_factory=machine_updates.Report)
 
 
 def read(inventory: model.Inventory, machine: model.Machine, state: states.ClusterState) -> MachineStatus:
@@ -75,6 +77,7 @@ def read(inventory: model.Inventory, machine: model.Machine, state: states.Clust
         versions=end_of_life.parse(lines),
         upstream=installed.upstream_versions(installed.parse(lines)),
         datastore=datastore_state.parse(lines) if is_control_plane else None,
+        updates=waiting_updates.read(inventory, machine, state),
     )
 
 

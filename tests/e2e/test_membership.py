@@ -165,12 +165,10 @@ def test_machine_needing_reboot_is_drained_and_rebooted(cluster: Cluster, machin
     cluster.apply(web_deployment("moves", 1), namespace="default")
     cluster.kubectl("rollout", "status", "deployment/moves", "--timeout=60s", seconds=70)
     name = pod_node()
-    # It says that it is no container, whose kernel would not be its own.
-    says_no = "printf '#!/bin/sh\\nexit 1\\n' >/usr/local/bin/systemd-detect-virt; chmod +x /usr/local/bin/*"
-    cluster.on(name, f"{says_no}; touch /run/reboot-required")
+    cluster.on(name, "touch /run/reboot-required")
     with machines.restart_after_reboot(name):
         cluster.kubeforge("up", "--packages", seconds=ROLLOUT_SECONDS)
-    assert "required" not in cluster.on(name, "rm /usr/local/bin/systemd-detect-virt; ls /run")
+    assert "required" not in cluster.on(name, "ls /run")
     assert pod_node() != name
     assert not any(node["spec"].get("unschedulable") for node in cluster.get("nodes")["items"])
     cluster.kubectl("delete", "deployment/moves")

@@ -88,7 +88,12 @@ def test_first_worker_does_not_strand_pods_with_local_volumes(cluster: Cluster) 
 
 
 def test_plan_shows_reboots_and_lower_kubelet_limits(cluster: Cluster) -> None:
-    assert "node1 is drained if its OS updates need a reboot" in run(cluster, "plan", "--packages", expect=2)
+    cluster.on("node1", "touch /run/reboot-required")
+    try:
+        output = run(cluster, "plan", "--packages", expect=2)
+    finally:
+        cluster.on("node1", "rm /run/reboot-required")
+    assert "reboot, because an updated package requests it" in output and "node1 is rebooted" in output
     before = cluster.inventory.read_text()
     edit(cluster, lambda top: top["vars"].update(kubelet={"max_pods": 1}))
     try:

@@ -3,6 +3,7 @@
 import contextlib
 import difflib
 import fcntl
+import itertools
 import os
 import shutil
 import signal
@@ -138,7 +139,9 @@ class Harness:
 
     def chain(self, operation: str, mode: str, admin_host: str) -> Case:
         """Return the case with every point."""
-        distinct = points.distinct_points(self.reference(operation).writes, admin_host)
+        last_write, writes = OPERATIONS[operation].last_write, self.reference(operation).writes
+        unfinished = itertools.takewhile(lambda write: write.description != last_write, writes)
+        distinct = points.distinct_points(unfinished, admin_host)
         return Case(operation, tuple(point.name for point in distinct), mode, admin_host)
 
     def check(self, case: Case) -> Result:

@@ -75,6 +75,8 @@ class Logins:
         with self._writes.lock:
             if match := re.search(r"/(volume-\w+) --request$", script):
                 return self._answer_volume_request(machine, match[1], stdin)
+            if "random/boot_id" in script and f'[ "$boot" = {machine.boot} ]' not in script:
+                return f"{machine.boot}\n"
             for pattern, change in _WRITES.items():
                 if match := re.search(pattern, script):
                     description = f"{machine.name} script {change.__name__.lstrip('_')}"
@@ -210,6 +212,12 @@ def _restart(machine: Machine, match: re.Match[str], stdin: bytes) -> str:
     return "restarted\n" if "echo restarted" in match.string else ""
 
 
+def _reboot(machine: Machine, match: re.Match[str], stdin: bytes) -> str:
+    boot = machine.boot
+    machine.reboot()
+    return f"{boot}\n"
+
+
 _READS: dict[str, Callable[[Machine, re.Match[str]], str | bytes]] = {
     r"/cluster-backup (--list .*); fi; ls (\S+)": backups.describe_target,
     r"^(?:\[ ! -e \S+ \] \|\| ls -A|ls) (/var/backups\S*)": lambda machine, match: backups.list_directory(
@@ -238,6 +246,7 @@ _WRITES: dict[str, Callable[[Machine, re.Match[str], bytes], str | None]] = {
     r"mv \.kube-proxy\.conf\.new (\S+)": _replace_kubeconfig,
     f"f=/{volumes.KEYS}; cat": _write_volume_keys,
     "^rm -f /var/lib/kubelet/pki/kubelet-client-": _delete_kubelet_certificate,
+    "systemctl reboot": _reboot,
     "certificate_renewal.kubelet": _renew_kubelet_certificates,
     r"systemctl (?:try-)?restart (?:--no-block )?([\w-]+)": _restart,
 }

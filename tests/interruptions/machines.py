@@ -11,6 +11,7 @@ ADDRESSES = {"cp1": "10.112.0.1", "w1": "10.112.0.2", "w2": "10.112.0.3"}
 """The development cluster refuses to connect to this range."""
 UNITS = "etc/systemd/system"
 DATASTORE = "var/lib/kube-apiserver/state.db"
+BOOTS = "var/log/boots"
 BAD_NODE_PORT_ADDRESSES = "192.0.2.0/24"
 """With this value, kube-proxy starts and serves no NodePort. Only the admin host's health gate notices."""
 BAD_RELEASE = "1.1.0+0badc0de"
@@ -53,6 +54,18 @@ class Machine:
     def is_off(self) -> bool:
         """Only its logins fail then. Its simulated kubelet keeps working."""
         return bool(self.read("run/unreachable"))
+
+    @property
+    def boot(self) -> str:
+        return f"{self.name}/{self.read(BOOTS).count('boot')}"
+
+    def reboot(self) -> None:
+        """Start the running units again. `run/boots-badly` can name one that does not start."""
+        self.write(BOOTS, f"{self.read(BOOTS)}boot\n")
+        self.path("run/reboot-required").unlink(missing_ok=True)
+        self.systemctl("restart", *self.running())
+        if self.read("run/boots-badly"):
+            self.systemctl("stop", self.read("run/boots-badly"))
 
     def running(self) -> dict[str, dict[str, Any]]:
         """Return each active unit's time of start, and the `files` that it read then."""

@@ -29,7 +29,7 @@ class Operation(NamedTuple):
     `preparation` has what happens before: commands, names of functions in `workloads`, and functions of the
     site. An operation that does not `succeed` has to stop with an error every time. One that was killed after
     it had done everything may stop with `repeated_error`. If it `has_volumes`, it starts where
-    `WITH_VOLUMES` ends.
+    `WITH_VOLUMES` ends. From its `last_write` on it is finished, and a rerun would rightly start it again.
     """
 
     command: str = "up"
@@ -42,6 +42,7 @@ class Operation(NamedTuple):
     succeeds: bool = True
     repeated_error: str = ""
     has_volumes: bool = False
+    last_write: str = ""
 
 
 WITH_VOLUMES = Operation(
@@ -135,6 +136,11 @@ OPERATIONS = {
     ),
     "volume-take-over": _with_volumes("volumes take-over --yes", "volumes backup", _inherit_copies),
     "remove-move-volumes": _with_volumes("remove w2 --move-volumes --yes", workers=("w1",)),
+    "reboot": Operation("reboot --yes", last_write="state delete files/_journal/reboot.json"),
+    "packages": Operation(
+        "up --packages=security",
+        preparation=(lambda site: site.machines["w2"].write("run/reboot-required", ""),),
+    ),
     "rotate-ca": Operation("rotate ca"),
     "rotate-encryption": Operation("rotate encryption --yes"),
     "rotate-service-accounts": Operation("rotate service-accounts"),

@@ -166,5 +166,6 @@ STAND_INS = {
     "reset": _reset,
     "rollback": _roll_back,
     "runtime": _install_services,
+    "updates": lambda params, check: {"is_requested": os.path.exists("/run/reboot-required")},
 }
 """Every other program that is not in `REAL` does nothing."""

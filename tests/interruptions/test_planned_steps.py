@@ -40,7 +40,7 @@ def report_confirmed_plans(patch):
 
 def plan_as_json(site):
     start = len((site.directory / "output").read_text())
-    preview = site.run("plan -o json")
+    preview = site.run(" ".join(["plan -o json", *re.findall(r"--packages\S*", site.operation.command)]))
     assert (preview.code, preview.writes) == (2, []), site.output()
     text = (site.directory / "output").read_text()[start:]
     return json.loads(text[text.rindex("\n{\n") :])

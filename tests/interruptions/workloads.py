@@ -140,6 +140,16 @@ async def cordon_w1(api: rest.Client) -> None:
     await api.patch(resources.NODES, "w1", {"spec": {"unschedulable": True}})
 
 
+async def cordon_cp1(api: rest.Client) -> None:
+    await api.patch(resources.NODES, "cp1", {"spec": {"unschedulable": True}})
+
+
+async def run_bare_pod(api: rest.Client) -> None:
+    pod = _template("debug", nodeName="w2")
+    pod["metadata"] |= {"name": "debug", "annotations": {}}
+    await api.create(resources.PODS, pod, "shop")
+
+
 async def damage_settings(api: rest.Client) -> None:
     await api.patch(resources.CONFIG_MAPS, "settings", {"data": {"color": "damaged"}}, "shop")
 

@@ -46,8 +46,6 @@ PARTS = {
     "ansible.plugins.strategy:WorkerProcess": "final_q task_vars host task play_context loader",
     "ansible.plugins.connection.ssh:Connection._build_command": "self binary subsystem other_args",
     "ansible.plugins.connection.ssh:subprocess.Popen": "args",
-    "ansible.plugins.action.reboot:ActionModule.get_distribution": "self task_vars",
-    "ansible.plugins.action.reboot:ActionModule.get_shutdown_command": "self task_vars distribution",
     "ansible.plugins.action:ActionBase._low_level_execute_command": "self cmd sudoable in_data",
     "ansible.plugins.action:ActionBase._find_needle": "self dirname needle",
     "ansible.plugins.action:ActionBase._make_tmp_path": "self",

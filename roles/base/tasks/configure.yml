@@ -12,5 +12,6 @@
       - {template: sysctl.conf.j2, dest: /etc/sysctl.d/90-kubeforge.conf}
       - {template: networkd.conf.j2, dest: /etc/systemd/networkd.conf.d/kubeforge.conf}
     __base_apt_files:
+      - {template: package_lists.conf.j2, dest: /etc/apt/apt.conf.d/05kubeforge}
       - {template: updates.conf.j2, dest: /etc/apt/apt.conf.d/52kubeforge}
       - {template: needrestart.conf.j2, dest: /etc/needrestart/conf.d/kubeforge.conf}

@@ -242,7 +242,7 @@ def test_distribution_package_update_keeps_containers_running(cluster: Cluster) 
     assert pending_apt_updates(cluster, worker) == ""
     # Which would otherwise update the same on all machines at once.
     blacklist = cluster.on(worker, "apt-config dump Unattended-Upgrade::Package-Blacklist")
-    assert '"etcd"' in blacklist and '"containerd"' in blacklist
+    assert '"etcd-server"' in blacklist and '"containerd"' in blacklist and "runc" not in blacklist
 
 
 def containerd_has_proxy(cluster: Cluster) -> bool:

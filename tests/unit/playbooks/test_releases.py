@@ -14,7 +14,6 @@ from ansible_collections.kubeforge.machine.plugins.remote import (
     releases,
     rollback,
     software,
-    updates,
 )
 from ansible_collections.kubeforge.machine.plugins.remote.failure import Failure
 
@@ -100,22 +99,6 @@ def test_rollback_keeps_api_server_encryption_provider_flag() -> None:
             "  --v=2", f"{flag} \\\n  --v=2"
         )
     assert rollback.with_current_encryption_flags(OLD, OLD) == OLD
-
-
-SIMULATED = """\
-Inst runc [1.1.5+ds1-1] (1.1.5+ds1-1+deb12u1 Debian:12.4 [amd64])
-Inst etcd-server [3.4.23-4+b2] (3.4.23-4+b5 Debian:12.4 [amd64])
-Conf runc (1.1.5+ds1-1+deb12u1 Debian:12.4 [amd64])
-"""
-
-
-def test_only_units_with_updated_packages_are_restarted() -> None:
-    names = ["bash", "runc", "etcd-server", "containerd", "linux-image-amd64", "containerd-tools"]
-    assert updates.updatable_packages(names) == ["runc", "etcd-server", "containerd", "linux-image-amd64"]
-    assert updates.parse_upgradable_packages(SIMULATED) == ["runc", "etcd-server"]
-    assert updates.units_to_restart(
-        updates.parse_upgradable_packages(SIMULATED), ["etcd", "kube-apiserver", "containerd"]
-    ) == ["etcd"]
 
 
 def test_rollback_leaves_etcd_and_containerd_from_release_archives_alone(machine_root):

@@ -94,7 +94,7 @@ def test_remote_programs_import_only_standard_library(program: str) -> None:
     assert imported <= sys.stdlib_module_names | {"ansible_collections"}
 
 
-@pytest.mark.parametrize("action", sorted({path.stem for path in ACTIONS.glob("[a-z]*.py")} - {"reboot"}))
+@pytest.mark.parametrize("action", sorted(path.stem for path in ACTIONS.glob("[a-z]*.py")))
 def test_remote_programs_are_loaded_after_their_imports(action: str) -> None:
     programs = next(
         ast.literal_eval(node.value)

@@ -17,6 +17,7 @@ from kubeforge.pki import encryption
 from kubeforge.pki import issuing as pki
 from kubeforge.preflight import checks
 from kubeforge.state import local as states
+from kubeforge.status import waiting_updates
 from kubeforge.support import redaction
 from tests.ports import free_port
 from tests.support.ssh_server import SshServer
@@ -25,7 +26,9 @@ PASSWORD = 'pull"me-7'
 
 
 @pytest.fixture
-def inventory(tmp_path):
+def inventory(tmp_path, monkeypatch):
+    # The updates that this computer lacks would be among the warnings.
+    monkeypatch.setattr(waiting_updates, "read", lambda *_: waiting_updates.Report())
     bin_dir = tmp_path / "bin"
     bin_dir.mkdir()
     for name, script in {"systemctl": "echo failed", "journalctl": f"cat {tmp_path}/journal"}.items():

@@ -4,7 +4,7 @@ import pytest
 
 from kubeforge import resources
 from kubeforge.commands import observation, role_preview
-from kubeforge.commands.steps import objects, os_updates, preflight
+from kubeforge.commands.steps import objects, preflight
 from kubeforge.config import kubelets
 from kubeforge.effects import evictions, nodes, snapshot
 from kubeforge.effects.model import Disruption, Ref
@@ -12,6 +12,7 @@ from kubeforge.effects.pods import Forecast, Owner
 from kubeforge.inventory import model as inventories
 from kubeforge.migrations import interface, kinds, schedule
 from kubeforge.objects import builtin_objects
+from kubeforge.rollout import reboots
 from kubeforge.workloads import controllers
 from tests.unit.kubeforge.migrations.sites import load_inventory
 
@@ -52,7 +53,7 @@ def test_migration_replaces_only_the_pods_that_depend_on_it(tmp_path, kind, old,
 @pytest.mark.parametrize("retries", [0, 1])
 def test_os_updates_fail_a_job_without_retries(tmp_path, policy, action, retries) -> None:
     inventory = load_inventory(tmp_path, upgrade={"drain": policy})
-    disruption = os_updates.disruption_of(inventory, None)
+    disruption = reboots.disruption_of(inventory, ["w1"])
     job = {"metadata": {"uid": "j"}, "spec": {"backoffLimit": retries, "template": {"spec": {}}}}
     cluster = snapshot.Snapshot({"Node": {Ref("Node", "", "w1"): NODE}, "Job": {Ref("Job", "ns", "j"): job}})
     owner = Owner.find(controllers.Workload("Job", "j", "ns", "j", "batch/v1"), cluster)

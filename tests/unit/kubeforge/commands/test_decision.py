@@ -15,7 +15,7 @@ from kubeforge.commands import decision, limited_runs, observation, up
 from kubeforge.commands import plan as planning
 from kubeforge.commands.observation import Observed, Request
 from kubeforge.commands.pending_objects import PendingObjects
-from kubeforge.commands.results import Changed
+from kubeforge.commands.results import Changed, Machines
 from kubeforge.commands.steps.objects import Objects
 from kubeforge.consent import Consent, Refusal
 from kubeforge.converge import selection
@@ -26,7 +26,6 @@ from kubeforge.preflight import facts
 from kubeforge.preflight import inspection as preflight
 from kubeforge.providers import provisioning
 from kubeforge.providers.interface import ProvisionError
-from kubeforge.rollout import os_updates
 from kubeforge.state import identity
 from kubeforge.state import local as states
 from tests.support.steps import run_step
@@ -245,13 +244,12 @@ def test_run_that_cannot_check_the_protections_warns(inventory, tmp_path, monkey
     assert not observed.software_refusals and "the API did not respond" in observed.warnings[0]
 
 
-def test_summary_counts_the_updated_packages(inventory, tmp_path, monkeypatch, capsys):
-    monkeypatch.setattr(os_updates, "run", lambda *_: {"cp1": 0, "w1": 2})
+def test_summary_adds_up_the_changes_of_all_steps(inventory, tmp_path, capsys):
     context = Context(
         state=states.ClusterState(tmp_path), reporter=progress.SilentReporter(), now=REQUEST.now
     )
-    results = run_step("os_updates", context, inventory).results
-    results.add(Changed(machines={"w1": 1}))
+    results = context.results
+    results.add(Machines(inventory), Changed(machines={"cp1": 0, "w1": 2}), Changed(machines={"w1": 1}))
     up_command._print_summary(results, context.state, inventory.machines)
     rows = [line.split() for line in capsys.readouterr().out.splitlines() if "192.0.2." in line][:3]
     assert {row[0]: row[-1] for row in rows} == {"cp1": "0", "w1": "3", "w2": "0"}

@@ -1,7 +1,6 @@
 """`ansible_connection: local` names this computer, and never stands in for another machine."""
 
 import datetime
-import types
 from pathlib import Path
 
 import pytest
@@ -12,7 +11,6 @@ from kubeforge.inventory import load, members, model, this_computer
 from kubeforge.providers import provisioning
 from kubeforge.remote_state import fetching as remote
 from kubeforge.remote_state import lock
-from kubeforge.rollout import os_updates
 from kubeforge.ssh import client as ssh
 from kubeforge.state import local as states
 
@@ -137,24 +135,6 @@ def test_local_commands_stream_and_do_not_see_the_users_environment(tmp_path, mo
         with pytest.raises(TimeoutError):
             ssh.run(client, t"sleep 600", timeout=0.05)
     assert (output.code, len(output.stdout), output.stderr) == (3, 3_000_000, "bad\n")
-
-
-def test_package_updates_reboot_every_machine_except_this_computer(tmp_path, monkeypatch):
-    rebooted, messages = [], []
-
-    def play(*_, arguments, **__):
-        rebooted.extend(arguments[1:2] if "reboot" in arguments else ())
-        return types.SimpleNamespace(changed={})
-
-    monkeypatch.setattr(os_updates.converge, "play", play)
-    monkeypatch.setattr(os_updates, "_needs_reboot", lambda *_: True)
-    monkeypatch.setattr(
-        os_updates.rollout, "run", lambda _, waves, update, *__, **___: list(map(update, waves))
-    )
-    inventory = read(f"{LOCAL}{WORKER}\n[all:vars]\nkubeforge={{'upgrade': {{'drain': 'never'}}}}")
-    os_updates.run(inventory, states.ClusterState(tmp_path), lambda *message: messages.append(message))
-    assert rebooted == ["w1"]
-    assert [name for name, text in messages if "reboot it yourself" in text] == ["cp1"]
 
 
 def record(inventory):

@@ -114,7 +114,16 @@ FIELDS: dict[str, dict[str, Any]] = {
     "shell": {"rc": int, "stdout": str, "stderr": str},
     "software": _DIFF | {"installed": [_LINE]},
     "unit": _DIFF | {"actions": [_LINE], "held": _WORD, "together": bool},
-    "updates": _DIFF | {"updated": [_LINE]},
+    "updates": {
+        "waiting": Map(_WORD, bool),
+        "updates": Map(_WORD, {"old": _WORD, "new": _WORD}),
+        **{name: [_WORD] for name in ("held", "restarts", "outdated", "loaded_at_boot", "in_use")},
+        "is_interrupted": bool,
+        "is_requested": bool,
+        "kernel": _WORD,
+        "lists_age": float,
+        "lists_problem": str,
+    },
     "users": _DIFF | {"created": [_LINE]},
 }
 """Each program's fields besides `changed`. A program that fails returns only `failed` and `msg`."""

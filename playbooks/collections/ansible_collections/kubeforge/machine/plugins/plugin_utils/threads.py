@@ -18,7 +18,6 @@ from ansible.plugins import strategy
 
 ACTIONS = ("kubeforge.machine.", "ansible.builtin.assert")
 """Name prefixes of the actions that block only at those points."""
-_BLOCKING_ACTIONS = ("kubeforge.machine.reboot",)
 _SHORTEST_SLEEP_SECONDS = 0.005
 _EXECUTOR_ARGUMENTS = ("play_context", "loader", "shared_loader_obj", "final_q", "variable_manager")
 
@@ -100,7 +99,7 @@ class Worker(threading.Thread):
 
 def can_run_in_thread(task: Any) -> bool:
     """Return whether a task can run in a thread. `timeout` uses a signal, so it needs a process."""
-    return bool(task.action.startswith(ACTIONS) and task.action not in _BLOCKING_ACTIONS and not task.timeout)
+    return bool(task.action.startswith(ACTIONS) and not task.timeout)
 
 
 def _is_skipped(task: Any, variables: dict[str, Any]) -> bool:
