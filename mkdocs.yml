@@ -26,6 +26,9 @@ nav:
       - tutorial.md
       - install.md
       - inventory.md
+      - vault.md
+      - environments.md
+      - ci.md
       - production.md
       - adopt.md
       - coming-from.md

@@ -18,6 +18,7 @@ The command line prints the message and the hint, never a traceback; that goes i
 | 10 | the development cluster did not start or rejected its input, or a rehearsal cannot run |
 | 11 | `dev --check`: manifests have errors |
 | 12 | `plan --rehearse`: the rehearsal found destructive changes |
+| 13 | `up --plan`: the saved plan is stale or damaged |
 | 64 | the command line is wrong |
 | 130 | interrupted |
 """

@@ -1,4 +1,4 @@
-# What staging and production share. See docs/inventory.md.
+# What staging and production share. Paths start in this directory.
 all:
   vars:
     ansible_user: admin
@@ -8,6 +8,10 @@ all:
       backup: {schedule: 6h, keep: 28}
       component_flags:
         kube-apiserver: {max-requests-inflight: 800}
+      registries:
+        registry.example.com: {username: cluster, password: "{{ vault_registry }}"}
+      addons:
+        - {name: teams, manifests: [addons/teams.yaml]}
   children:
     workers:
       vars:

@@ -89,7 +89,14 @@ class _DiffDumper(yaml.CSafeDumper):
     """Writes the files in a ConfigMap line by line."""
 
     def represent_scalar(self, tag: str, value: Any, style: str | None = None) -> yaml.ScalarNode:
-        return super().represent_scalar(tag, value, "|" if "\n" in value else style)
+        if "\n" not in value:
+            return super().represent_scalar(tag, value, style)
+        # YAML would write a text with a tab or a trailing space as one quoted line.
+        if vault_values.hide(value) == value:
+            value = re.sub(
+                r" $", r"\\x20", value.replace("\t", "\\t").replace("\r", "\\r"), flags=re.MULTILINE
+            )
+        return super().represent_scalar(tag, value, "|")
 
 
 def redacted_diff(before: Object | None, after: Object | None) -> str:

@@ -10,6 +10,7 @@ import msgspec
 
 from kubeforge import consent, waiting
 from kubeforge.change import plan as plans
+from kubeforge.change import saved_plan
 from kubeforge.change.plan import Plan, Planned
 from kubeforge.change.step import Action, Context
 from kubeforge.destruction import machines as destruction
@@ -38,6 +39,8 @@ def confirm(context: Context, plan: Plan) -> Plan:
     """
     context.warn(*plan.warnings)
     plan = assess(plan, context.state, context.report)
+    if context.reviewed:
+        saved_plan.require_reviewed(context.reviewed, plan)
     try:
         consent.require(plan.refusals, context.consent)
     except consent.Question as question:

@@ -8,6 +8,7 @@ from typing import Literal, get_args
 import msgspec
 
 from kubeforge import progress
+from kubeforge.change.review import Review
 from kubeforge.consent import NO_CONSENT, Consent, Refusal
 from kubeforge.converge.selection import Scope
 from kubeforge.destruction.losses import Departure
@@ -34,12 +35,17 @@ KINDS: tuple[Kind, ...] = get_args(Kind)
 
 
 class Item(msgspec.Struct, frozen=True):
-    """One thing that is done on a `machine`, or else to the cluster. `diff` has a file's changed lines."""
+    """One thing that is done on a `machine`, or else to the cluster. `diff` has a file's changed lines.
+
+    Where there can be many, the `action` and its `subject` are also values, such as "restart" and "kubelet".
+    """
 
     kind: Kind
     text: str
     machine: str = ""
     diff: str = ""
+    action: str = ""
+    subject: str = ""
 
 
 class Change(msgspec.Struct, frozen=True, kw_only=True):
@@ -78,7 +84,10 @@ class Results:
 
 
 class Context(msgspec.Struct, frozen=True, kw_only=True):
-    """What every step may use. `held` is the cluster-wide lock that administrators share."""
+    """What every step may use. `held` is the cluster-wide lock that administrators share.
+
+    With a saved plan, no plan of the run may do more than was `reviewed`.
+    """
 
     state: ClusterState
     reporter: progress.Reporter
@@ -86,6 +95,7 @@ class Context(msgspec.Struct, frozen=True, kw_only=True):
     held: Session | None = None
     consent: Consent = NO_CONSENT
     scope: Scope = Scope()
+    reviewed: Review | None = None
     results: Results = msgspec.field(default_factory=Results)
 
     def with_results(self, *values: object) -> Context:

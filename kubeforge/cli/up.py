@@ -3,15 +3,18 @@
 import shlex
 import shutil
 from collections.abc import Sequence
+from pathlib import Path
 from typing import Annotated
 
+import msgspec
 import typer
 from rich import table
 
 from kubeforge import __version__, consent, errors
+from kubeforge.change import saved_plan
 from kubeforge.change.step import Results
 from kubeforge.cli import backup, common, execution, output, scope
-from kubeforge.commands import limited_runs, migration, tool_installation
+from kubeforge.commands import limited_runs, migration, plan_file, tool_installation
 from kubeforge.commands import up as steps_of_up
 from kubeforge.commands.results import Changed, LeftOut, Machines
 from kubeforge.effects import guard
@@ -52,12 +55,22 @@ def up(
     ] = False,
     allow_downtime: Annotated[bool, typer.Option(guard.FLAG, help=guard.FLAG_HELP)] = False,
     allow_data_loss: common.AllowDataLossOption = False,
+    plan: Annotated[
+        Path | None,
+        typer.Option(
+            "--plan",
+            metavar="FILE",
+            help="Do no more than this file of `plan --out` shows, or else exit with 13 before any change.",
+            show_default=False,
+        ),
+    ] = None,
     form: output.Option = output.Format.TEXT,
 ) -> None:
     """Create the cluster, or update it to match the inventory. It is safe to repeat and to interrupt."""
     cluster_inventory, state = common.open_cluster(inventory)
     load.reject_invalid_values(cluster_inventory)
     common.warn_about_unused_variables(cluster_inventory)
+    saved = saved_plan.read(plan) if plan else None
     steps = steps_of_up.steps_up_to(until) if until else steps_of_up.STEPS
     with output.text_aside(form):
         common.offer_pulumi_install(cluster_inventory)
@@ -81,8 +94,9 @@ def up(
             with execution.context(
                 state, active_session, agreed, run_scope, plain=plain, verbose=verbose
             ) as context:
+                reviewed = saved and plan_file.check(saved, context, cluster_inventory, packages or "")
                 return migration.run(
-                    context,
+                    msgspec.structs.replace(context, reviewed=reviewed),
                     cluster_inventory,
                     lambda: common.open_cluster(inventory)[0],
                     steps,

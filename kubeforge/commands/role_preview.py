@@ -18,8 +18,11 @@ from kubeforge.state import local as states
 from kubeforge.state import run_logs
 from kubeforge.workloads.controllers import list_names
 
-_DRAIN_REQUEST = "drain the node, because its pods have exclusive CPUs or pinned memory"
-_NEW_RUNTIME = "drain the node, because it gets another container runtime"
+_DRAINS = {
+    "drain the node, because its pods have exclusive CPUs or pinned memory": "managers",
+    "drain the node, because it gets another container runtime": "runtime",
+}
+"""What the kubelet's role reports, and which part of the node changes."""
 _PACKAGE = re.compile(r"^package (\S+): (.+)$")
 _IMAGE = re.compile(r"^image (\S+): (.+)$")
 _SERVICE = re.compile(r"^(\S+): (start|restart|reload|enable|stop|disable)$")
@@ -65,47 +68,56 @@ def preview(change: Change, context: Context) -> Change:
         )
     scope = msgspec.structs.replace(scope, limit=with_python)
     work = selection.select_machines_and_roles(inventory, state, inputs, scope, context.reporter.step)
-    found = items_from_events(_check(context, inventory, work)) if work.machines else {}
+    reported = _check(context, inventory, work) if work.machines else []
+    found = items_from_events(reported)
+    firewalls = {
+        event.host: diff
+        for event in reported
+        for diff in event.diff
+        if firewall.CONFIGURATION_PATH in (diff.after_header, diff.path)
+    }
     for name, own in found.items():
-        rules = _firewall_items(inventory, state, in_scope[name], {item.text for item in own})
+        paths = {item.text for item in own}
+        rules = _firewall_items(inventory, state, in_scope[name], paths, firewalls.get(name, events.Diff()))
         items += (msgspec.structs.replace(item, machine=name) for item in (*own, *rules))
-    of_roles = disruption_of(
-        {name: [item.text for item in own] for name, own in found.items()}, change.disruption
-    )
+    of_roles = disruption_of(found, change.disruption)
     return with_items(msgspec.structs.replace(change, disruption=of_roles), items)
 
 
-def disruption_of(lines_by_machine: Mapping[str, Sequence[str]], known: Disruption) -> Disruption:
+def disruption_of(items_by_machine: Mapping[str, Sequence[Item]], known: Disruption) -> Disruption:
     """Add what the roles report to the `known` disruption. Each machine speaks only for itself."""
 
-    def reporting(*lines: str) -> list[str]:
-        return [name for name, reported in lines_by_machine.items() if not set(lines).isdisjoint(reported)]
+    def reporting(action: str, subject: str) -> list[str]:
+        return [
+            name
+            for name, items in items_by_machine.items()
+            if any((item.action, item.subject) == (action, subject) for item in items)
+        ]
 
-    switched = reporting(_NEW_RUNTIME)
+    switched = reporting("drain", "runtime")
     whole = Disruption.combined(
         [
             known,
-            Disruption.of_drains(reporting(_DRAIN_REQUEST), "its CPU or memory manager settings change"),
+            Disruption.of_drains(reporting("drain", "managers"), "its CPU or memory manager settings change"),
             Disruption.of_drains(switched, "it gets another container runtime"),
             Disruption(rebooted={name: f"{name} gets another container runtime" for name in switched}),
         ]
     )
     for unit in ("containerd", "kubelet"):
-        if names := [
-            it for it in reporting(f"restart {unit}", f"restart {unit}.service") if it not in whole.drained
-        ]:
+        if names := [it for it in reporting("restart", unit) if it not in whole.drained]:
             whole.changes_nodes |= unit == "kubelet"
             whole.notes.append(f"{unit} restarts on {list_names(names)}, which by itself stops no container")
-    if names := reporting("stop gateway-haproxy"):
+    if names := reporting("stop", "gateway-haproxy"):
         whole.notes.append(f"Ingresses and Gateways are no longer served on {list_names(names)}")
     return whole
 
 
 def _firewall_items(
-    inventory: Inventory, state: states.ClusterState, machine: Machine, paths: set[str]
+    inventory: Inventory, state: states.ClusterState, machine: Machine, paths: set[str], diff: events.Diff
 ) -> Iterator[Item]:
     if firewall.CONFIGURATION_PATH in paths:
-        yield from (Item("firewall", line) for line in firewall.describe_firewall_rules(inventory, machine))
+        lines = firewall.describe_rule_changes(inventory, machine, str(diff.before), str(diff.after))
+        yield from (Item("firewall", line) for line in lines)
     if paths & {firewall.CONFIGURATION_PATH, firewall.PROGRAM_PATH}:
         try:
             yield from (Item("risk", text) for text in firewall.lockout_warnings(inventory, state, machine))
@@ -160,7 +172,7 @@ def _items_from_event(event: events.Event) -> list[Item]:
             items.append(Item("file", path, diff=_unified_diff(diff)))
     if not items:
         names = f" ({', '.join(event.names)})" if event.names else ""
-        items.append(Item("other", f"{event.task}{names}"))
+        items.append(Item("other", f"{event.task}{names}", action="configure"))
     return items
 
 
@@ -171,13 +183,16 @@ def _items_from_prepared_diff(diff: events.Diff) -> list[Item]:
     items = []
     for line in diff.prepared.splitlines():
         if match := _PACKAGE.match(line):
-            items.append(Item("package", f"{match[1]} {match[2]}"))
+            items.append(Item("package", f"{match[1]} {match[2]}", action=match[2], subject=match[1]))
         elif match := _IMAGE.match(line):
             items.append(Item("image", f"{match[1]} {match[2]}"))
         elif match := _SERVICE.match(line):
-            items.append(Item("service", f"{match[2]} {match[1]}"))
-        elif line.strip():
-            items.append(Item("other", line.strip()))
+            unit = match[1].removesuffix(".service")
+            items.append(Item("service", f"{match[2]} {match[1]}", action=match[2], subject=unit))
+        elif (text := line.strip()) in _DRAINS:
+            items.append(Item("other", text, action="drain", subject=_DRAINS[text]))
+        elif text:
+            items.append(Item("other", text, action="configure"))
     return items
 
 

@@ -3,6 +3,7 @@
 import functools
 from collections.abc import Callable, Collection
 
+from kubeforge.change import review, saved_plan
 from kubeforge.change.step import Context
 from kubeforge.effects import assessment, guard
 from kubeforge.effects.model import Disruption, Effects
@@ -33,6 +34,9 @@ def drain_check(
         if names:
             effects = effects_of_draining_each_node()
             here = tuple(effect for effect in effects.blockers if not set(effect.nodes).isdisjoint(names))
+            if context.reviewed:
+                harm = context.reviewed.greater_harm(Effects(workloads=here))
+                review.refuse(list(harm), saved_plan.STOPPED)
             guard.enforce(
                 Effects(
                     workloads=here, notes=() if effects.is_known else effects.notes, failure=effects.failure

@@ -110,7 +110,7 @@ def cluster_variables(inventory: model.Inventory, state: states.ClusterState) ->
 
 
 def describe_firewall_rules(inventory: model.Inventory, machine: model.Machine) -> Iterator[str]:
-    """Yield the lines that `plan` shows for a machine whose rules change."""
+    """Yield the lines that `plan` shows for a machine that gets its first rules."""
     settings = inventory.settings
     if not settings.manage_firewall:
         yield "add no rules, because manage_firewall is false"
@@ -122,6 +122,37 @@ def describe_firewall_rules(inventory: model.Inventory, machine: model.Machine) 
             yield f"forward traffic from and to {pods} (pods, which BGP announces)"
         else:
             yield f"forward traffic from {pods} (pods), and to them only from the cluster or a published port"
+
+
+class _Configuration(msgspec.Struct, frozen=True):
+    """The parts of a machine's file that `plan` describes."""
+
+    rules: tuple[Rule, ...]
+    groups: dict[str, list[str]] = {}
+    forward: tuple[str, ...] = ()
+    exposes_pods: bool = False
+
+    def lines(self) -> list[str]:
+        lines = [rule.describe() for rule in self.rules]
+        lines += [
+            f"count {address} among {title}"
+            for name, title in _SOURCE_NAMES.items()
+            for address in self.groups.get(name, ())
+        ]
+        direction = "from and to" if self.exposes_pods else "from"
+        return lines + [f"forward traffic {direction} {network} (pods)" for network in self.forward]
+
+
+def describe_rule_changes(
+    inventory: model.Inventory, machine: model.Machine, old: str, new: str
+) -> list[str]:
+    """Describe what differs between two versions of a machine's file, or all rules if it had none."""
+    try:
+        before, after = (msgspec.json.decode(text, type=_Configuration).lines() for text in (old, new))
+    except msgspec.DecodeError, KeyError, RecursionError:
+        return list(describe_firewall_rules(inventory, machine))
+    added, removed = set(after) - set(before), set(before) - set(after)
+    return [*(it for it in after if it in added), *(f"no longer {it}" for it in before if it in removed)]
 
 
 def lockout_warnings(

@@ -125,6 +125,7 @@ class _Assessment:
         ]
         self._failure = ""
         self._running: list[Object] = []
+        self._checked: set[Ref] = set()
         self._pods: dict[controllers.Workload, list[Object]] = collections.defaultdict(list)
         self._fates: list[tuple[Owner, list[Fate]]] = []
         self._replicas: dict[controllers.Workload, controllers.Replicas] = {}
@@ -150,6 +151,7 @@ class _Assessment:
         for workload, pods in self._pods.items():
             try:
                 owner = Owner.find(workload, cluster)
+                self._checked.add(owner.ref)
                 if owner.wanted_pods != 0 and (
                     fates := [f for pod in pods if (f := forecast.fate_of(pod, owner))]
                 ):
@@ -295,6 +297,7 @@ class _Assessment:
             workloads=tuple(found),
             data=(*persistent, *dict.fromkeys(self._host_paths), *temporary),
             notes=(*self._notes, *self._unused_volume_notes()),
+            checked=frozenset(self._checked),
             failure=self._failure,
         )
 

@@ -48,8 +48,7 @@ def enforce(
     problems = report.bounded([report.describe(effect) for effect in effects.blockers])
     cost = data_warning(effects)
     if problems and not allows_downtime:
-        remedy = advice(effects, f"continue with: {command} {FLAG}")
-        raise WorkloadsAtRisk(problems, hint=f"{outcome}; {remedy}")
+        raise WorkloadsAtRisk(problems, hint=f"{outcome}; {advice(effects, f'{command} {FLAG}')}")
     if effects.failure:
         problems.append(report.clip(effects.failure))
         if not allows_downtime:
@@ -80,11 +79,16 @@ def is_held_by_pdb(effects: model.Effects) -> bool:
 
 
 def advice(effects: model.Effects, use_of_flag: str) -> str:
-    """Return what to do about the workloads that stop a command."""
+    """Return what to do about the workloads that stop a command. People follow the last words."""
+    if is_held_by_pdb(effects):
+        return remedy(effects)
+    return f"{use_of_flag} would accept the downtime{data_warning(effects)}; to avoid it, {remedy(effects)}"
+
+
+def remedy(effects: model.Effects) -> str:
     if is_held_by_pdb(effects):
         return "add replicas or relax the PDB"
-    remedy = taint_advice(effects.blockers) or "fix those workloads"
-    return f"{remedy}, or {use_of_flag}{data_warning(effects)}"
+    return taint_advice(effects.blockers) or "fix those workloads"
 
 
 def data_warning(effects: model.Effects) -> str:

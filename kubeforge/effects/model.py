@@ -144,6 +144,8 @@ class Effects(msgspec.Struct, frozen=True, kw_only=True):
     workloads: tuple[WorkloadEffect, ...] = ()
     data: tuple[DataLoss, ...] = ()
     notes: tuple[str, ...] = ()
+    checked: frozenset[Ref] = frozenset()
+    """All workloads that have running pods, whether they are affected or not."""
     is_known: bool = True
     """False if the API did not respond."""
     failure: str = ""

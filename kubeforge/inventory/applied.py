@@ -114,6 +114,28 @@ def is_applied(state: states.ClusterState, inventory: model.Inventory) -> bool:
     return all(_is_in(name, ["addons"]) for name in _differing_keys(old.settings, new.settings))
 
 
+def is_accepted(state: states.ClusterState, inventory: model.Inventory) -> bool:
+    """Return whether the last `up`, finished or not, had this inventory."""
+    old, new = read(state), _describe(inventory)
+    return old is not None and (old.settings, old.machines) == (new.settings, new.machines)
+
+
+def contents(inventory: model.Inventory) -> dict[str, Any]:
+    """Return all that an inventory says about the cluster, by names for a message. Values can be secrets.
+
+    The credentials and the route with which an administrator logs in are left out.
+    """
+    record, found = _describe(inventory), dict(_flatten(inventory.settings))
+    found |= {f"the files of {name}": record.digests[name] for name in (PLUGINS, BINARIES)}
+    for machine in inventory.machines:
+        addresses = (machine.address, machine.ssh_host, machine.ssh_port)
+        found[f"the machine {machine.name}"] = (addresses, record.machines[machine.name])
+        for name, value in machine.variables.items():
+            if not name.startswith("ansible_"):
+                found.setdefault(f"the variable {name}", {})[machine.name] = _plain(value)
+    return found
+
+
 def amend(state: states.ClusterState, inventory: model.Inventory) -> None:
     """Record what another command has changed for its own purpose. The caller publishes the state."""
     if old := read(state):

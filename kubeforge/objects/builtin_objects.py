@@ -54,12 +54,16 @@ _STORAGE_CLASS_IMMUTABLE_FIELDS = ("parameters", "provisioner", "reclaimPolicy",
 
 
 class Change(msgspec.Struct, frozen=True, kw_only=True):
-    """An actual or planned change to an object. `addon` names its built-in add-on, if any."""
+    """An actual or planned change to an object. `addon` names its built-in add-on, if any.
+
+    `patch` is a merge patch for the object as it was `before`, or else the whole new one.
+    """
 
     name: str
     action: str
     addon: str = ""
     patch: Object = {}
+    before: Object | None = None
 
 
 def run(
@@ -211,7 +215,7 @@ async def _plan_changes(
         if node is None:
             changes.append(Change(name=f"Node {machine.name}", action="join"))
         elif patch := node_labeling.patch(inventory, machine, node):
-            changes.append(_node_change(machine.name, patch))
+            changes.append(_node_change(machine.name, patch, node | {"kind": "Node"}))
     return tuple(changes)
 
 
@@ -409,18 +413,15 @@ async def apply_object(
         if not dry_run:
             await applying.create(api, obj, manager)
         return Change(name=manifests.display_name(obj), action="create", addon=_addon_name(obj), patch=obj)
-    if immutable_fields := _immutable_changes(obj, actual_obj):
+    if (immutable_fields := _immutable_changes(obj, actual_obj)) and not dry_run:
         # Existing volumes do not need their StorageClass.
-        if not dry_run:
-            await api.delete(resource, meta["name"], namespace)
-            await applying.create(api, obj, manager)
-        return Change(
-            name=manifests.display_name(obj), action="update", addon=_addon_name(obj), patch=immutable_fields
-        )
-    patch = await applying.update(api, obj, actual_obj, manager, dry_run=dry_run)
+        await api.delete(resource, meta["name"], namespace)
+        await applying.create(api, obj, manager)
+    patch = immutable_fields or await applying.update(api, obj, actual_obj, manager, dry_run=dry_run)
     if not patch:
         return None
-    return Change(name=manifests.display_name(obj), action="update", addon=_addon_name(obj), patch=patch)
+    name = manifests.display_name(obj)
+    return Change(name=name, action="update", addon=_addon_name(obj), patch=patch, before=actual_obj)
 
 
 def _immutable_changes(obj: Object, actual_obj: Object) -> Object:
@@ -481,9 +482,9 @@ async def _label_nodes(
     return changes + [_node_change(name, patch) for name, patch in patches.items() if patch]
 
 
-def _node_change(name: str, patch: Object) -> Change:
+def _node_change(name: str, patch: Object, before: Object | None = None) -> Change:
     action = "label" if "spec" not in patch else "taint" if patch["spec"]["taints"] else "untaint"
-    return Change(name=f"Node {name}", action=action, patch=patch)
+    return Change(name=f"Node {name}", action=action, patch=patch, before=before)
 
 
 def _join_sorted(names: Iterable[str]) -> str:

@@ -45,7 +45,7 @@ def test_up_rejects_changes_to_immutable_settings(
 
 def test_drift_and_stopped_services_are_shown_and_repaired(cluster: Cluster) -> None:
     cluster.on("w1", f"echo '# drift' >> {_UNIT}")
-    planned = cluster.kubeforge("plan", seconds=300, expect=2).stdout
+    planned = cluster.kubeforge("plan", "--diff", seconds=300, expect=2).stdout
     assert "w1" in planned and "kubelet.service" in planned and "# drift" in planned
     assert "# drift" in cluster.on("w1", "cat", _UNIT)
     cluster.on("cp3", "systemctl", "stop", "kube-controller-manager")

@@ -119,7 +119,7 @@ def test_existing_docker_and_its_containers_survive_up_and_down(cluster: Cluster
     baseline[_ZONES] = cluster.on("node2", _ZONES)
     assert (
         "allow 10250/tcp from the cluster's machines and pods"
-        in cluster.kubeforge("plan", seconds=300, expect=2).stdout
+        in cluster.kubeforge("plan", "--no-diff", seconds=300, expect=2).stdout
     )
 
     assert "a pod reaches a pod by Service address" in cluster.up("-v")

@@ -26,7 +26,7 @@ def test_plan_detects_configuration_drift_without_running_playbook(cluster):
     ):
         cluster.on("w1", damage)
         try:
-            planned = cluster.kubeforge("plan", "--limit", "w1", seconds=300, expect=2).stdout
+            planned = cluster.kubeforge("plan", "--no-diff", "--limit", "w1", seconds=300, expect=2).stdout
         finally:
             cluster.on("w1", repair)
         assert expected in planned

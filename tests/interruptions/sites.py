@@ -41,7 +41,7 @@ class Site:
             self.directory / name for name in (f"{self.admin_host}/inventory.yml", "writes", "output")
         )
         inventory.parent.mkdir(exist_ok=True)
-        inventory.write_text(_inventory(self.operation))
+        inventory.write_text(inventory_text(self.operation))
         inventory.with_name("flannel.yml").write_text(
             yaml.safe_dump_all(plugin_manifests.MANIFESTS["flannel"])
         )
@@ -88,7 +88,7 @@ class Site:
         self.cluster.close()
 
 
-def _inventory(operation: Operation) -> str:
+def inventory_text(operation: Operation) -> str:
     def hosts(*names: str) -> dict[str, object]:
         found: dict[str, dict[str, object]] = {
             name: {"ansible_host": machines.ADDRESSES[name]} for name in names

@@ -132,6 +132,16 @@ async def reject_replacements(api: rest.Client) -> None:
     await api.create(resources.VALIDATING_ADMISSION_POLICY_BINDINGS, metadata | {"spec": binding})
 
 
+async def replace_web_pods(api: rest.Client) -> None:
+    for pod in (await api.list(resources.PODS, "shop", label_selector="app=web")).items:
+        await api.delete(resources.PODS, meta.name_of(pod), "shop")
+
+
+async def deploy_newcomer(api: rest.Client) -> None:
+    spec = _replicas("newcomer", 1, prefers="w2")
+    await api.create(resources.DEPLOYMENTS, {"metadata": {"name": "newcomer"}, "spec": spec}, "shop")
+
+
 async def stop_database(api: rest.Client) -> None:
     await api.patch(resources.STATEFUL_SETS, "database", {"spec": {"replicas": 0}}, "shop")
 

@@ -61,7 +61,7 @@ def describe(observed: Observed, *, is_migrated: bool) -> list[Item]:
     request = observed.request
     later = {it.name for it in request.addons} - {it.name for it in request.addons_of(observed.inventory)}
     return [
-        Item("add-on", f"{name}: {change.action} {change.key}", diff=change.diff)
+        Item("add-on", f"{name}: {change.action} {change.key}", "", change.diff, change.action, name)
         for name, change in observed.objects.addons
         if (name in later) == is_migrated
     ]

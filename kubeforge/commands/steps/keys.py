@@ -67,7 +67,9 @@ class IssueKeys(Step[Observed, Keys]):
 
 def describe(change: issuing.Change) -> Item:
     subject = change.path or f"the keys of {change.machine}"
-    return Item("certificate", f"{change.action} {subject} ({change.reason})", change.machine)
+    return Item(
+        "certificate", f"{change.action} {subject} ({change.reason})", change.machine, action=change.action
+    )
 
 
 class StartEncrypting(Step[Observed, Change]):

@@ -1,10 +1,9 @@
 """Applies the built-in objects, and labels the nodes."""
 
-import json
-import re
 from collections.abc import Iterable
 
-from control_plane.api.meta import Object
+from control_plane.api.patch import apply_merge_patch
+from kubeforge.addons import objects as addon_objects
 from kubeforge.change.step import Change, Context, Item, Step, pluralize
 from kubeforge.commands import decision
 from kubeforge.commands.observation import Observed
@@ -16,8 +15,6 @@ from kubeforge.membership import credentials
 from kubeforge.objects import builtin_objects
 from kubeforge.pki import issuing
 from kubeforge.rollout import draining
-
-_REMOVED_KEY = re.compile(r'(.*"): null,?')
 
 
 class Objects(Change, frozen=True, kw_only=True):
@@ -86,12 +83,9 @@ def disruption_of(changes: Iterable[builtin_objects.Change]) -> Disruption:
 
 def _describe(change: builtin_objects.Change) -> Item:
     text = f"{f'{change.addon}: ' if change.addon else ''}{change.action} {change.name}"
-    return Item("add-on" if change.addon else "object", text, diff=_format_patch(change.patch))
-
-
-def _format_patch(patch: Object) -> str:
-    """Format a merge patch as a diff, in which null is a removed key."""
-    lines = json.dumps(patch, indent=2).splitlines() if patch else []
-    return "\n".join(
-        f"-{removed[1]}" if (removed := _REMOVED_KEY.fullmatch(line)) else f"+{line}" for line in lines
-    )
+    diff = ""
+    if change.patch:  # A Secret's values are hidden.
+        diff = addon_objects.redacted_diff(
+            change.before, apply_merge_patch(change.before or {}, change.patch)
+        )
+    return Item("add-on" if change.addon else "object", text, "", diff, change.action, change.addon)

@@ -83,7 +83,8 @@ def test_removed_node_takes_down_the_pods_that_fit_nowhere_else(site: Site) -> N
     check([FIRST])
     with pytest.raises(guard.WorkloadsAtRisk, match="/bare: 1 pod would stay down") as refusal:
         check([SECOND])
-    assert refusal.value.hint.endswith("kubeforge up --packages --allow-downtime")
+    assert "kubeforge up --packages --allow-downtime would accept" in refusal.value.hint
+    assert refusal.value.hint.endswith("to avoid it, fix those workloads")
     allowed = msgspec.structs.replace(context, consent=Consent(downtime=True))
     workload_guard.drain_check(allowed, site.inventory(), "")([SECOND])
 

@@ -14,7 +14,7 @@ from kubeforge import progress
 from kubeforge.change.step import Context
 from kubeforge.commands import role_preview
 from kubeforge.config import network_plugins
-from kubeforge.converge import firewall
+from kubeforge.converge import events, firewall
 from kubeforge.inventory import load
 from kubeforge.preflight import facts
 from kubeforge.preflight import inspection as preflight
@@ -356,7 +356,7 @@ def test_plan_warns_about_a_lockout_through_ssh(machines, tmp_path):
         machine = msgspec.structs.replace(inventory.machines[0], variables=variables)
         inventory = msgspec.structs.replace(inventory, machines=(machine,))
         risk, *_ = role_preview._firewall_items(
-            inventory, states.ClusterState(tmp_path), machine, {firewall.PROGRAM_PATH}
+            inventory, states.ClusterState(tmp_path), machine, {firewall.PROGRAM_PATH}, events.Diff()
         )
     assert risk.kind == "risk" and risk.text.startswith("6443/tcp is open only to") and _OFFICE in risk.text
 

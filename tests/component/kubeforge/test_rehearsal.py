@@ -308,7 +308,7 @@ def test_plan_rehearses_a_sqlite_cluster_and_exits_with_12(
         lambda inventory, *_, **__: plan.planning.Preview(Plan(inventory=inventory, changes=())),
     )
     with pytest.raises(typer.Exit) as raised:
-        plan.plan(model.Sources(paths=(str(inventory),)), form=plan.output.Format.JSON, rehearse=True)
+        plan.plan(model.Sources(paths=(str(inventory),)), form=plan.Format.JSON, rehearse=True)
     assert raised.value.exit_code == 12
     findings = json.loads(capsys.readouterr().out)["rehearsal"]["findings"]
     undecryptable = next(finding for finding in findings if "decrypted" in finding["text"])

@@ -91,7 +91,8 @@ def test_doctor_names_what_must_come_from_the_host(cluster):
 
 
 def test_plan_and_down_change_nothing_on_machines_without_python(cluster, servers):
-    assert cluster.kubeforge("plan", seconds=300, expect=None).stdout.count("install the bundled system") == 3
+    planned = cluster.kubeforge("plan", "-o", "json", seconds=300, expect=None).stdout
+    assert planned.count("install the bundled system") == 3
     cluster.down()
     assert not any(trees_on(servers, name) for name in _SYSTEMS)
 

@@ -149,6 +149,26 @@ def test_role_belongs_to_one_kubeconfig_and_one_namespace(cluster: Cluster, tmp_
     eventually(lambda: not may(editor, "delete", "pods"), "the end of the role")
 
 
+def test_stale_plan_is_refused_and_a_fresh_one_applies(cluster: Cluster, tmp_path: Path) -> None:
+    saved, content = str(tmp_path / "plan.json"), yaml.safe_load(cluster.inventory.read_text())
+    flags = content["all"]["vars"]["kubeforge"].setdefault("component_flags", {})
+
+    def set_verbosity(level: int) -> None:
+        flags["kube-proxy"] = {"v": level}
+        cluster.inventory.write_text(yaml.safe_dump(content))
+
+    set_verbosity(3)
+    shown = cluster.kubeforge("plan", "--out", saved, seconds=300, expect=2).stdout
+    assert "component_flags.kube-proxy.v: 3" in shown and "restart kube-proxy" in shown, shown
+    set_verbosity(4)
+    refusal = cluster.kubeforge("up", "--plan", saved, expect=13).stderr
+    assert "the inventory differs in component_flags" in refusal
+    assert "--v=4" not in cluster.on("node1", "systemctl cat kube-proxy")
+    set_verbosity(3)
+    cluster.kubeforge("up", "--plan", saved, seconds=600)
+    assert "--v=3" in cluster.on("node1", "systemctl cat kube-proxy")
+
+
 def test_node_container_runs_in_top_level_cgroup(cluster: Cluster) -> None:
     lines = Path(f"/proc/{cluster.init_pid('node1')}/cgroup").read_text().splitlines()
     paths = {controllers: path for _, controllers, path in (line.split(":", 2) for line in lines)}

@@ -6,6 +6,7 @@ from kubeforge import resources
 from kubeforge.commands import observation, role_preview
 from kubeforge.commands.steps import objects, preflight
 from kubeforge.config import kubelets
+from kubeforge.converge import events
 from kubeforge.effects import evictions, nodes, snapshot
 from kubeforge.effects.model import Disruption, Ref
 from kubeforge.effects.pods import Forecast, Owner
@@ -63,24 +64,32 @@ def test_os_updates_fail_a_job_without_retries(tmp_path, policy, action, retries
     assert (fate.action, "backoffLimit" in fate.obstacle) == (action, retries == 0)
 
 
+def disruption_of_reports(lines_by_machine: dict[str, list[str]]) -> Disruption:
+    reported = [
+        events.Event(event="result", status="changed", host=name, diff=(events.Diff(prepared=line),))
+        for name, lines in lines_by_machine.items()
+        for line in lines
+    ]
+    return role_preview.disruption_of(role_preview.items_from_events(reported), Disruption())
+
+
 def test_roles_report_drains_and_restarts() -> None:
     remote = "playbooks/collections/ansible_collections/kubeforge/machine/plugins/remote"
     source = resources.path(f"{remote}/kubelet_state.py").read_text()
-    assert role_preview._DRAIN_REQUEST in source and role_preview._NEW_RUNTIME in source
+    for_managers, for_runtime = role_preview._DRAINS
+    assert for_managers in source and for_runtime in source
     lines = {
-        "w1": [role_preview._DRAIN_REQUEST, "restart kubelet"],
-        "w2": [role_preview._NEW_RUNTIME],
-        "w3": ["restart containerd"],
+        "w1": [for_managers, "kubelet: restart"],
+        "w2": [for_runtime],
+        "w3": ["containerd.service: restart"],
     }
-    disruption = role_preview.disruption_of(lines, Disruption())
+    disruption = disruption_of_reports(lines)
     assert (list(disruption.drained), list(disruption.rebooted)) == (["w1", "w2"], ["w2"])
     assert disruption.notes == ["containerd restarts on w3, which by itself stops no container"]
 
 
 def test_a_gateway_that_stops_is_noted() -> None:
-    disruption = role_preview.disruption_of(
-        {"w1": ["stop gateway-haproxy"], "w2": ["restart gateway-haproxy"]}, Disruption()
-    )
+    disruption = disruption_of_reports({"w1": ["gateway-haproxy: stop"], "w2": ["gateway-haproxy: restart"]})
     assert disruption.notes == ["Ingresses and Gateways are no longer served on w1"]
 
 

@@ -38,11 +38,14 @@ def error_of(files: dict[str, str], *sources: str) -> str:
     return "\n".join(raised.value.problems)
 
 
-def test_example_of_staging_and_production():
+def test_example_of_staging_and_production(monkeypatch):
+    monkeypatch.setenv("VAULT_PASSWORD", "example")
+    monkeypatch.setenv("ANSIBLE_VAULT_PASSWORD_FILE", str(EXAMPLE / "vault-password.sh"))
     staging, production = (
-        load.load(model.Sources(paths=(str(EXAMPLE / "common.yml"), str(EXAMPLE / name))))
-        for name in ("staging.yml", "production.yml")
+        load.load(model.Sources(paths=(str(EXAMPLE / "common.yml"), str(EXAMPLE / name / "inventory.yml"))))
+        for name in ("staging", "production")
     )
+    assert production.settings.registries["registry.example.com"].password.endswith("production-password")
     assert (staging.settings.name, production.settings.name) == ("staging", "production")
     assert (staging.settings.backup.keep, production.settings.backup.keep) == (4, 28)
     assert staging.settings.backup.schedule == production.settings.backup.schedule == "6h"

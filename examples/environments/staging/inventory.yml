@@ -1,4 +1,4 @@
-# kubeforge up -i common.yml -i staging.yml
+# kubeforge up -i common.yml -i staging/inventory.yml
 all:
   vars:
     kubeforge:

@@ -1,4 +1,4 @@
-# kubeforge up -i common.yml -i production.yml
+# kubeforge up -i common.yml -i production/inventory.yml
 all:
   vars:
     kubeforge:
