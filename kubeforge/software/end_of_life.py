@@ -25,8 +25,9 @@ LAST_SUPPORTED_DAY = {
     ("containerd", "2.1"): datetime.date(2026, 7, 3),
     ("containerd", "2.2"): datetime.date(2026, 11, 6),
     ("containerd", "2.3"): datetime.date(2028, 4, 30),
+    ("containerd", "2.4"): datetime.date(2027, 5, 16),
 }
-"""By program and minor version, as published in August 2026. Other versions cause no warning."""
+"""By program and minor version, as published in December 2026. Other versions cause no warning."""
 
 # On arm64, etcd before 3.5 does not even print its version without the variable.
 SCRIPT = Template("""

@@ -65,7 +65,8 @@ def software_settings():
         return
     versions_file = Path(builds, "versions.json")
     versions = json.loads(versions_file.read_text()) if versions_file.exists() else {}
-    programs = [*(key for key in software.PINNED if key[0] not in versions), *versions.items()]
+    pinned = [(name, version) for name, pins in software.PINS.items() for version in pins.releases]
+    programs = [*(key for key in pinned if key[0] not in versions), *versions.items()]
     releases = [software.Release(name, version, ARCH) for name, version in programs]
     files = {release.checksum_key: Path(builds, release.url.rpartition("/")[2]) for release in releases}
     checksums = {key: cache.file_digest(file) for key, file in files.items() if file.exists()}

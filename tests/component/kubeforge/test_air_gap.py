@@ -82,8 +82,8 @@ class Site:
             "images": {"pause": "a.example/pause:1", "test": "a.example/pause:1"},
         }
         (directory / "mirror").mkdir()
-        for program, version in software.PINNED:
-            if program in _PROGRAMS:
+        for program in _PROGRAMS:
+            for version in software.PINS[program].releases:
                 release = software.Release(program, version, "amd64")
                 path = directory / "mirror" / release.url.rpartition("/")[2]
                 executable = b"\x7fELF".ljust(18) + b"\x3e\0" + release.checksum_key.encode()
@@ -224,11 +224,13 @@ def test_machine_of_another_architecture_is_named(site):
 def test_release_that_differs_from_its_pinned_checksum_is_refused_although_the_file_is_consistent(site):
     site.save()
     store = air_gap.open_file(site.file)
-    key = site.settings["software"]["checksums"]["runc-1.4.3-amd64"]
+    key = site.settings["software"]["checksums"][f"runc-{software.Versions().runc}-amd64"]
     (store.files / "cache" / cache.entry_name("downloads", key) / "file").write_text("forged")
     files = {str(path.relative_to(store.files)): path for path in store.files.rglob("*") if path.is_file()}
     air_gap_file.write(site.file, files)
-    assert "runc 1.4.3 for amd64 does not have its pinned checksum" in site.run("air-gap", "check", expect=6)
+    assert f"runc {software.Versions().runc} for amd64 does not have its pinned checksum" in site.run(
+        "air-gap", "check", expect=6
+    )
 
 
 def test_images_are_added_skipped_or_reported(site):
@@ -284,7 +286,7 @@ def test_save_replaces_no_other_kind_of_file(site):
 
 def test_etcd_releases_on_the_way_are_saved_on_request(site):
     site.save("--running-etcd=3.4")
-    site.settings["software"]["versions"] = {"etcd": "3.5.33"}
+    site.settings["software"]["versions"] = {"etcd": software.etcd_versions()[3, 5]}
     site.run("air-gap", "check")
 
 
