@@ -146,6 +146,7 @@
         unused_directories:
           - /etc/containerd/certs.d/*
           - /etc/containerd/certs.d
+          - /etc/containerd/conf.d
           - /etc/containerd
           - /etc/cni/net.d
           - /etc/cni

@@ -88,6 +88,11 @@ FUNCTIONS = {
     "renewal-schedule": Function("certificate renewal is scheduled", unit="kubeforge-renewal"),
     "last-renewal": Function("no certificate renewal has failed", unit="kubeforge-renewal", only_warns=True),
     "bgp-sessions": Function("the BGP sessions are established", unit=bgp.UNIT, only_warns=True),
+    "containerd-settings": Function(
+        "containerd has the cluster's settings",
+        "delete those settings from the drop-in file, and run `systemctl restart containerd`",
+        unit="containerd",
+    ),
     "graceful-shutdown": Function(
         "the kubelet delays a shutdown", "it needs D-Bus and systemd-logind", unit="kubelet"
     ),

@@ -155,6 +155,12 @@ def _errors_and_warnings(
                 f"{machine.name}: {text}"
             )
         notes += [f"{machine.name}: {text}" for text in _system_warnings(machine_facts)]
+        own_version = downgrades.own_containerd(inventory.settings.software, machine_facts.programs)
+        if own_version and machine.is_node and not inventory.settings.container_runtime.endpoint:
+            wanted = inventory.settings.software.versions.containerd
+            notes.append(
+                f"{machine.name}: it keeps its own containerd {own_version}, which is newer than {wanted}"
+            )
     return errors, notes
 
 

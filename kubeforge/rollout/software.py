@@ -74,6 +74,7 @@ def prepare_software_changes(
         state,
         progress,
         kept_packages,
+        programs,
     )
     if api_minors:
         progress("checking which APIs the cluster uses")

@@ -11,7 +11,7 @@ from kubeforge.config import software, upstream
 from kubeforge.inventory import clouds, model
 from kubeforge.inventory import upstream as selection
 from kubeforge.paths import expand_home
-from kubeforge.software import debian_restic, downloads, packages
+from kubeforge.software import debian_restic, downgrades, downloads, installed, packages
 from kubeforge.software.bundle import air_gap, cache
 from kubeforge.state import local as states
 
@@ -108,21 +108,27 @@ def run(
     state: states.ClusterState,
     progress: downloads.Progress,
     kept: PackagesByMachine | None = None,
+    programs: Mapping[str, Mapping[str, installed.Program]] | None = None,
 ) -> None:
     """Provide all packages, and record them for the generated Ansible inventory.
 
-    The machines already have those in `kept`.
+    The machines already have those in `kept`, and run `programs`. One that keeps its own containerd gets a
+    package of it without a directory.
     """
     get_package = functools.cache(functools.partial(fetch_package, inventory, progress=progress))
-    by_machine = {
-        machine: {
-            name: (kept or {}).get(machine, {}).get(name)
-            or get_package(name, version, architectures[machine])
-            for name, version in desired_versions.items()
-        }
-        for machine, desired_versions in package_versions(inventory).items()
-        if desired_versions
-    }
+    by_machine: PackagesByMachine = {}
+    for machine, versions in package_versions(inventory).items():
+        present = dict((kept or {}).get(machine, {}))
+        own_version = downgrades.own_containerd(
+            inventory.settings.software, (programs or {}).get(machine, {})
+        )
+        if own_version and versions.pop("runc", None):
+            present["containerd"] = packages.installed_package("containerd", own_version, "")
+        if versions:
+            by_machine[machine] = {
+                name: present.get(name) or get_package(name, version, architectures[machine])
+                for name, version in versions.items()
+            }
     write(state, by_machine)
 
 

@@ -57,7 +57,8 @@ cni_plugin: "{{ kubeforge_network_plugin.name | default('kubeforge') }}"
 cni_modules: "{{ kubeforge_network_plugin.modules | default([]) }}"
 
 containerd_cni_bin_dir: /opt/cni/bin
-containerd_release: "{{ kubeforge_software.containerd | default({}) }}"
+containerd_release: "{{ {} if containerd_own_version else kubeforge_software.containerd | default({}) }}"
+containerd_own_version: "{{ kubeforge_software.containerd.version if kubeforge_software.containerd.directory | default('none') == '' else '' }}"
 containerd_runc_release: "{{ kubeforge_software.runc | default({}) }}"
 containerd_sandbox_image: "{{ kubeforge_pause_image }}"
 containerd_images: >-

@@ -293,7 +293,7 @@ _NODES = (
     Feature(name="cni-plugins", checks=POD_NETWORK_CHECKS, runs=_is_node, role="cni", removable=False),
     Feature(
         name="containerd",
-        checks=("services", "logs-and-exec"),
+        checks=("services", "logs-and-exec", "containerd-settings"),
         runs=lambda inventory, machine: machine.is_node and not inventory.settings.container_runtime.endpoint,
         role="containerd",
         units=("containerd",),

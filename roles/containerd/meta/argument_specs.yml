@@ -15,6 +15,10 @@ argument_specs:
         description: The release to install with the module kubeforge.machine.software. If it is empty, the distribution's package is used.
         type: dict
         default: {}
+      containerd_own_version:
+        description: The version of a containerd that the machine already has, with runc and a unit. The role then installs neither.
+        type: str
+        default: ""
       containerd_packages:
         description: The packages to install.
         type: list

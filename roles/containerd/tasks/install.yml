@@ -1,7 +1,7 @@
 ---
 - name: Install containerd
   kubeforge.machine.packages:
-    names: "{{ ([] if containerd_release else containerd_packages) + containerd_runtime_packages }}"
+    names: "{{ ([] if containerd_release or containerd_own_version else containerd_packages) + containerd_runtime_packages }}"
     service: containerd
   register: __containerd_installed
 

@@ -1,7 +1,7 @@
 ---
 # The installed version, which determines the configuration format. In check mode, containerd may not be installed yet.
 __containerd_version: >-
-  {{ containerd_release.version if containerd_release | default({}) else
+  {{ containerd_release.version if containerd_release | default({}) else containerd_own_version | default('') or
      (__containerd_installed | default({})).versions | default({}) | dict2items | selectattr('key', 'search', 'containerd')
      | map(attribute='value') | map('regex_replace', '^[0-9]+:', '') | first | default('1.6.0') }}
 # Unlike other units, it names the link to the bundled programs, so that a newer build of them does not restart it.
@@ -15,6 +15,8 @@ __containerd_from_release:
     shared: true
     secret: true
     vars: "{{ containerd_release }}"
+# A drop-in file that a tool makes from `containerd config dump` has the registries' passwords, and mode 0644.
+__containerd_private_directories: [{path: /etc/containerd/conf.d, mode: "0700"}]
 __containerd_written:
   - template: config.toml.j2
     dest: /etc/containerd/config.toml

@@ -49,6 +49,7 @@ class Cluster:
     rendered: tuple[str, ...] = ("cp1",)
     facts: dict[str, Any] = field(default_factory=dict)
     containerd: str = "1.6.20~ds1-1"
+    own_containerd: str = ""
     is_fresh: bool = True
     joins_etcd: bool = False
     passphrase: str = ""
@@ -311,6 +312,7 @@ CLUSTERS = {
         UBUNTU | {"release": "26.04", "architecture": "aarch64", "needs_runc_profile": True},
         passphrase="example",
     ),
+    "docker": Cluster(_inventory({"software.source": "upstream"}), own_containerd="2.4.2"),
     "bundled": Cluster(
         _inventory(_BUNDLED, control_plane="cp1 cp2 cp3"),
         facts={"system": "rocky", "release": "9.6"},

@@ -107,6 +107,9 @@ def _prepare(cluster, directory):
         for machine, versions in software.package_versions(inventory).items()
         if versions
     }
+    if cluster.own_containerd:
+        installed["cp1"]["containerd"] = packages.installed_package("containerd", cluster.own_containerd, "")
+        del installed["cp1"]["runc"]
     software.write(state, installed)
     bundle = bundles.Bundle(
         architecture="x86_64",

@@ -63,7 +63,7 @@ def configuration(version: str, **extra: Any) -> dict[str, Any]:
 )
 def test_containerd_config_has_handler_for_each_runtime(major: int, runtime: str, images: str) -> None:
     config = configuration(f"{major}.7.0")
-    assert config["version"] == (2 if major == 1 else 3)
+    assert config["version"] == (2 if major == 1 else 4)
     handlers = config["plugins"][runtime]["containerd"]["runtimes"]
     assert handlers["runc"]["options"] == {"SystemdCgroup": True}
     assert handlers["crun"]["runtime_type"] == "io.containerd.runc.v2"
@@ -92,6 +92,11 @@ def test_cni_bin_dir_setting_matches_containerd_version(version: str, found: Any
     """containerd 2.4 ignores `bin_dir`, and then finds no CNI plugins."""
     cni = configuration(version)["plugins"]["io.containerd.cri.v1.runtime"]["cni"]
     assert cni == {"conf_dir": "/etc/cni/net.d", **found}
+
+
+@pytest.mark.parametrize(("version", "newest"), [("1.7.24", 2), ("2.2.1", 3), ("2.3.0", 4), ("2.10.1", 4)])
+def test_containerd_config_has_the_format_that_its_version_dumps(version: str, newest: int) -> None:
+    assert configuration(version)["version"] == newest
 
 
 @pytest.mark.parametrize("version", ["1.6.20", "2.3.4"])

@@ -15,8 +15,9 @@ from kubeforge.config import software
 from kubeforge.inventory import load
 from kubeforge.inventory import upstream as selection
 from kubeforge.rollout import config_rollout, etcd
-from kubeforge.software import downgrades, installed, switching
+from kubeforge.software import downgrades, installed, packages, switching
 from kubeforge.software import selection as stage
+from kubeforge.state.local import ClusterState
 from tests.support import releases
 
 RELEASE = software.Release("etcd", "3.6.14", releases.ARCH)
@@ -161,6 +162,33 @@ def test_etcd_downgrade_is_rejected(source, program, refused):
     assert (
         any(downgrades.downgrade_errors(software.SoftwareSettings(source=source), "etcd", program)) == refused
     )
+
+
+@pytest.mark.parametrize(
+    ("program", "stays"),
+    [
+        (installed.Program("1.7.27"), False),
+        (installed.Program("2.3.99"), True),
+        (installed.Program("2.99.0"), True),
+        (installed.Program("2.3.99", from_archive=True), False),
+    ],
+)
+def test_machine_keeps_a_newer_containerd_of_its_own(inventory, tmp_path, monkeypatch, program, stays):
+    monkeypatch.setattr(
+        stage,
+        "fetch_package",
+        lambda _, name, version, arch, progress: packages.installed_package(name, version, "/opt"),
+    )
+    cluster, state = inventory(software={"source": "upstream"}), ClusterState(tmp_path / "state")
+    assert not any(downgrades.downgrade_errors(cluster.settings.software, "containerd", program))
+    architectures = {machine.name: "x86_64" for machine in cluster.machines}
+    stage.run(cluster, architectures, state, str, programs={"w1": {"containerd": program}})
+    chosen = stage.read(state)
+    assert (chosen["w1"]["containerd"].version == program.version, "runc" in chosen["w1"]) == (
+        stays,
+        not stays,
+    )
+    assert chosen["cp1"]["containerd"].version == software.Versions().containerd
 
 
 def plan_switch_for(cluster, running=""):

@@ -45,6 +45,9 @@ containerd 2 has a different configuration:
     no plugins.io.containerd.grpc...
     no ...sandbox_image=...
   ha/cp2 /etc/containerd/config.toml: plugins.io.containerd.cri.v1.runtime.cni.bin_dir=/opt/cni/bin
+a machine keeps a newer containerd of its own:
+  docker/cp1 /etc/containerd/config.toml: version=4
+  docker/cp1 /etc/systemd/system/containerd.service: absent
 runc from a release gets the host's AppArmor profile:
   upstream/w1 containerd: AppArmorProfile=-runc
 etcd runs on ARM:

@@ -23,6 +23,7 @@ from contextlib import closing, suppress
 from typing import Any
 
 from ansible_collections.kubeforge.machine.plugins.remote import (
+    containerd_config,
     command,
     external_names,
     feature_checks,
@@ -344,6 +345,7 @@ def _check_metrics_relay(machine: feature_checks.Machine, params: dict[str, Any]
 
 FEATURE_CHECKS = feature_checks.CHECKS | {
     "aggregated-apis": _check_metrics_api,
+    "containerd-settings": containerd_config.check,
     "external-names": external_names.check,
     "metrics-scraping": _check_metrics_relay,
     "pod-traffic": pod_traffic.check_forwarding,
