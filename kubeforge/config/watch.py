@@ -24,7 +24,8 @@ class WatchSettings(msgspec.Struct, frozen=True, kw_only=True):
     scale_down_delay_after_add: datetime.timedelta = 10 * MINUTE
     """How long scale-down is paused after a pool has grown."""
     scale_down_utilization_threshold: Annotated[float, msgspec.Meta(ge=0, le=1)] = 0.5
-    """A machine is kept if its pods request more than this share of its CPU or memory."""
+    """A machine is kept if its pods request more than this share of its GPUs, or without any, of its
+    CPU, memory or other devices."""
     skip_nodes_with_local_storage: bool = True
     """Keeps machines whose pods have `emptyDir` or `hostPath` volumes."""
     skip_nodes_with_system_pods: bool = True

@@ -8,8 +8,8 @@ from datetime import datetime
 
 import msgspec
 
-from control_plane.api.meta import is_condition_true
-from control_plane.services.cluster_autoscaler import scale_down, scale_up
+from control_plane.api.meta import is_condition_true, name_of
+from control_plane.services.cluster_autoscaler import devices, scale_down, scale_up
 from control_plane.services.cluster_autoscaler.messages import Request, Response
 from control_plane.services.cluster_autoscaler.simulation import Cluster, Simulation
 
@@ -36,10 +36,14 @@ def decide_scaling(
     unready_count = sum(not is_condition_true(node, "Ready") for node in cluster.nodes)
     if unready_count > max(_OK_UNREADY_COUNT, _MAX_UNREADY_FRACTION * len(cluster.nodes)):
         return Decision(healthy=False)
+    if starting := devices.starting_nodes(cluster.nodes, request.pools, now):
+        cluster = msgspec.structs.replace(
+            cluster, nodes=[starting.get(name_of(node), node) for node in cluster.nodes]
+        )
     simulation = Simulation(cluster)
     cutoff = request.options.expendable_pods_priority_cutoff
     scale_up_plan = scale_up.plan_scale_up(simulation, cluster, request.pools, cutoff, now)
-    if scale_up_plan.sizes:
+    if scale_up_plan.sizes or starting:  # No pod may be moved to devices that are only expected.
         return Decision(growth=scale_up_plan)
     scale_down_plan = scale_down.find_unneeded_nodes(simulation, cluster, request, before, now.timestamp())
     return Decision(

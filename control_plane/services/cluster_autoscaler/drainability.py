@@ -38,6 +38,8 @@ def blocking_reason(pod: v1.Pod, options: Options, *, has_budget: bool) -> str:
         return f"{name} is a kube-system pod without a PodDisruptionBudget"
     if safe_to_evict == "false":
         return f"{name} has the annotation {SAFE_TO_EVICT_ANNOTATION}: false"
+    if pod["spec"].get("resourceClaims"):  # The simulation allocates none, so it cannot tell where they fit.
+        return f"{name} has devices from a ResourceClaim"
     if options.skip_nodes_with_local_storage and (volume := _blocking_local_volume(pod)):
         return f"{name} has local storage: {volume}"
     return ""

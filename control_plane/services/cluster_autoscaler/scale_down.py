@@ -12,7 +12,7 @@ from control_plane.api.meta import annotations_of, is_condition_true, labels_of,
 from control_plane.api.node_storage import NODE_LABEL
 from control_plane.scheduler.pod_info import PodInfo, parse
 from control_plane.scheduler.preemption import PdbState, parse_pdbs
-from control_plane.services.cluster_autoscaler import drainability
+from control_plane.services.cluster_autoscaler import devices, drainability
 from control_plane.services.cluster_autoscaler.messages import Options, Pool, Request
 from control_plane.services.cluster_autoscaler.simulation import Cluster, Simulation
 
@@ -50,7 +50,7 @@ def find_unneeded_nodes(
         pods.setdefault(str(pod["spec"].get("nodeName") or ""), []).append(pod)
     removable_by_pool = {pool.name: len(pool.nodes) - pool.min for pool in request.pools}
     candidates = [
-        (_node_utilization(simulation, name), name, pool)
+        (_node_utilization(simulation, nodes[name]), name, pool)
         for pool in request.pools
         for name in pool.nodes
         if name in nodes
@@ -89,16 +89,17 @@ def select_nodes_to_remove(plan: ScaleDownPlan, request: Request, now: float) ->
     return tuple(empty_nodes[:_MAX_EMPTY_BULK_DELETE] or expired_nodes[:1])
 
 
-def _node_utilization(simulation: Simulation, name: str) -> float:
-    """Returns the requested fraction of CPU or memory, whichever is higher."""
+def _node_utilization(simulation: Simulation, node: v1.Node) -> float:
+    """Returns the highest requested fraction of the node's GPUs, or else of its CPU, memory and devices."""
     table = simulation.table
-    row = table.row_by_node_name[name]
+    row = table.row_by_node_name[name_of(node)]
 
     def requested_fraction(resource: str) -> float:
         total = int(table.allocatable[resource][row])
         return int(table.requested_resources[resource][row]) / total if total else 1.0
 
-    return max(requested_fraction("cpu"), requested_fraction("memory"))
+    present = list(devices.of(node))
+    return max(map(requested_fraction, [*filter(devices.is_gpu, present)] or ["cpu", "memory", *present]))
 
 
 def _exclusion_reason(node: v1.Node, utilization: float, options: Options) -> str:

@@ -30,13 +30,13 @@ def find_node_template(pool: Pool, nodes: Sequence[v1.Node]) -> tuple[Object, v1
         node for node in ready_nodes if instance_type and labels_of(node).get(_TYPE) == instance_type
     ]
     if similar_nodes:
-        return _median_allocatable(similar_nodes), _typical_node(similar_nodes)
+        return median_allocatable(similar_nodes), _typical_node(similar_nodes)
     if pool.allocatable and ready_nodes:
-        return _median_allocatable(ready_nodes) | pool.allocatable, _typical_node(ready_nodes)
+        return median_allocatable(ready_nodes) | pool.allocatable, _typical_node(ready_nodes)
     return None
 
 
-def _median_allocatable(nodes: Sequence[v1.Node]) -> Object:
+def median_allocatable(nodes: Sequence[v1.Node]) -> Object:
     """Returns the median of each resource, because each kubelet reports its own and may be wrong."""
     amounts = collections.defaultdict[str, list[str]](list)
     for node in nodes:

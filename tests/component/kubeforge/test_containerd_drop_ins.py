@@ -1,11 +1,11 @@
 """Drop-in files that override the cluster's settings are found with the containerd on the PATH."""
 
+import json
 import subprocess
 
 import jinja2
 import pytest
 import yaml
-from ansible.plugins.filter.core import to_json
 from ansible_collections.kubeforge.machine.plugins.remote import containerd_config, service_checks
 
 from kubeforge import resources
@@ -20,7 +20,7 @@ def configure(tmp_path):
     environment = jinja2.Environment(
         loader=jinja2.FileSystemLoader(ROLE / "templates"), trim_blocks=True, lstrip_blocks=True
     )
-    environment.filters["to_json"] = to_json
+    environment.filters["to_json"] = json.dumps
     (tmp_path / "conf.d").mkdir()
 
     def write(password=PASSWORD, **changes):

@@ -47,7 +47,8 @@ containerd 2 has a different configuration:
   ha/cp2 /etc/containerd/config.toml: plugins.io.containerd.cri.v1.runtime.cni.bin_dir=/opt/cni/bin
 a machine keeps a newer containerd of its own:
   docker/cp1 /etc/containerd/config.toml: version=4
-  docker/cp1 /etc/systemd/system/containerd.service: absent
+  docker/cp1 /etc/systemd/system/containerd.service: no file ...
+  docker/cp1 /etc/systemd/system/containerd.service.d/kubeforge.conf: LimitNOFILE=1048576
 runc from a release gets the host's AppArmor profile:
   upstream/w1 containerd: AppArmorProfile=-runc
 etcd runs on ARM:

@@ -358,3 +358,46 @@ def test_local_volumes_block_scale_down_and_new_nodes_offer_capacity() -> None:
     assert decide(nodes, pods, pool("burst-1"), volumes=storage("20Gi")).growth.sizes == {}
     idle = decide(nodes, [], pool("burst-1"), volumes=storage("1Gi"))
     assert idle.shrinking.kept == {"burst-1": "has persistent volumes on its disk"}
+
+
+def device_node(name: str, resource: str, count: int, minutes_old: int = 600) -> Object:
+    created = NOW - datetime.timedelta(minutes=minutes_old)
+    result = node(name, "10", creationTimestamp=created.strftime("%Y-%m-%dT%H:%M:%SZ"))
+    result["status"]["allocatable"] |= {resource: str(count)} if count >= 0 else {}
+    return result
+
+
+def device_pod(name: str, resource: str, on: str = "") -> Object:
+    return pod(name, on=on, containers=[builders.container("main", requests={resource: "8"})])
+
+
+@pytest.mark.parametrize("resource", ["nvidia.com/gpu", "example.com/fpga"])
+@pytest.mark.parametrize(("count", "minutes_old", "sizes"), [(-1, 1, {}), (0, 14, {}), (0, 16, {"burst": 4})])
+def test_pool_waits_for_the_devices_of_its_new_machine(resource, count, minutes_old, sizes) -> None:
+    nodes = [device_node(f"burst-{number}", resource, 8) for number in (1, 2)]
+    nodes.append(device_node("burst-3", resource, count, minutes_old))
+    pods = [device_pod(name, resource, on) for name, on in (("a", "burst-1"), ("b", "burst-2"), ("c", ""))]
+    burst = pool("burst-1", "burst-2", "burst-3", maximum=9)
+    decision = decide(nodes, pods, burst, before={"burst-3": 0})
+    assert (decision.growth.sizes, decision.removed) == (sizes, ())
+
+
+@pytest.mark.parametrize("resource", ["nvidia.com/gpu", "example.com/fpga"])
+def test_machine_whose_devices_are_in_use_stays(resource) -> None:
+    nodes = [device_node(name, resource, 8) for name in ("burst-1", "w1")]
+    decision = decide(nodes, [device_pod("training", resource, "burst-1")], pool("burst-1"))
+    assert decision.shrinking.kept == {"burst-1": "100% requested"}
+
+
+def test_machine_with_idle_gpus_goes_although_its_cpus_are_busy() -> None:
+    nodes = [device_node("burst-1", "amd.com/gpu", 8), node("w1", "10")]
+    decision = decide(nodes, [pod("web", "9", on="burst-1")], pool("burst-1"))
+    assert list(decision.unneeded_since) == ["burst-1"]
+
+
+def test_machine_with_a_claimed_device_stays() -> None:
+    claimed = pod(
+        "training", "1m", on="burst-1", resourceClaims=[{"name": "gpu", "resourceClaimName": "gpu"}]
+    )
+    decision = decide([node("burst-1"), node("w1")], [claimed], pool("burst-1"))
+    assert decision.shrinking.kept == {"burst-1": "default/training has devices from a ResourceClaim"}

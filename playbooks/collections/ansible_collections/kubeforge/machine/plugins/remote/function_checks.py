@@ -23,8 +23,8 @@ from contextlib import closing, suppress
 from typing import Any
 
 from ansible_collections.kubeforge.machine.plugins.remote import (
-    containerd_config,
     command,
+    containerd_config,
     external_names,
     feature_checks,
     pod_traffic,
