@@ -1,7 +1,10 @@
 """One command brings back a deleted namespace with a chart, PostgreSQL and an operator's custom resources."""
 
+import base64
 import contextlib
 import json
+import re
+import shlex
 import threading
 import time
 import urllib.request
@@ -14,6 +17,7 @@ import yaml
 from kubeforge.state import encryption
 from tests.e2e.cluster import Cluster, Object, copy_inventory, eventually, run, service, web_deployment
 from tests.support import releases
+from tests.support.notification_receiver import receiving
 from tests.volumes import database
 
 NAME, PREFIX, WEB_PORT = "namespace", "10.90.48", 30080
@@ -160,3 +164,57 @@ def test_deleted_namespace_returns_with_every_row_while_another_serves(
     helm(cluster, "upgrade", chart, "red")
     assert cluster.get("configmap", "settings", namespace="shop")["data"] == {"color": "red"}
     assert not json.loads(cluster.kubeforge("status", "-o", "json", expect=None).stdout)["unfinished"]
+
+
+@pytest.mark.long
+def test_proofs_find_a_flipped_bit_and_a_lost_key_and_the_webhook_hears_once(cluster: Cluster) -> None:
+    def start(unit: str) -> None:
+        cluster.on("node1", f"systemctl start --wait {unit}", seconds=300, expect=None)
+
+    def messages() -> list[tuple[str, str]]:
+        for _ in range(2):
+            start("kubeforge-notifier")
+        return sorted((status, subject.split(" P")[0]) for status, subject in receiver.take())
+
+    def set_notifications(value: Object) -> None:
+        content = yaml.safe_load(cluster.inventory.read_text())
+        content["all"]["vars"]["kubeforge"]["notifications"] = value
+        cluster.inventory.write_text(yaml.safe_dump(content, sort_keys=False))
+        cluster.up()
+
+    subjects = ["proof of the backup on node1", "proof of the copies of"]
+    with receiving(f"{PREFIX}.1") as receiver:
+        set_notifications({"webhook_url": receiver.url})
+        cluster.kubeforge("volumes backup", seconds=600)
+        start("kubeforge-volume-proof")
+        assert cluster.kubeforge("status").returncode == 0 and messages() == []
+
+        packs = cluster.on("node1", "ls -S /var/backups/kubeforge/volumes/*/data/*/*").split()
+        flip = (
+            "import sys; f = open(sys.argv[1], 'r+b'); b = f.read(1)[0]; f.seek(0); f.write(bytes([b ^ 1]))"
+        )
+        volume = cluster.get("pvc", "data-db-0", namespace="shop")["spec"]["volumeName"]
+        cluster.on(
+            "node1", shlex.join(["python3", "-c", flip, next(pack for pack in packs if volume in pack)])
+        )
+        start("kubeforge-volume-proof")
+        keys = re.search(
+            r"encryption-provider-config=([^\s\"]+)", cluster.on("node1", "systemctl cat kube-apiserver")
+        )[1]
+        other_key = base64.b64encode(bytes(32)).decode()
+        cluster.on(
+            "node1", f"cp -p {keys} /root/keys && sed -i -E 's|[A-Za-z0-9+/]{{43}}=|{other_key}|' {keys}"
+        )
+        start("kubeforge-backup-proof")
+        status = cluster.kubeforge("status", expect=8).stdout
+        assert "decrypts" in status and "data-db-0" in status, status
+        assert messages() == [("failed", subject) for subject in subjects]
+
+        cluster.on("node1", f"cp -p /root/keys {keys}")
+        start("kubeforge-backup-proof")
+        cluster.kubeforge("volumes backup", seconds=600)
+        start("kubeforge-volume-proof")
+        assert messages() == [("resolved", subject) for subject in subjects]
+    set_notifications({})
+    assert cluster.on("node1", "find /etc -name '*notifier*'") == ""
+    cluster.kubeforge("status")

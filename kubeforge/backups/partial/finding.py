@@ -2,10 +2,12 @@
 
 import contextlib
 import datetime
+import os
 from collections.abc import Callable, Iterator
 
 from control_plane.api import meta
 from control_plane.lib.datastore_files import keys, retention
+from control_plane.lib.datastore_files import record as backup_record
 from kubeforge import api_session, errors
 from kubeforge.backups import locations, record, restore_preparation
 from kubeforge.backups.partial import model, reading
@@ -41,7 +43,10 @@ def newest_first(inventory: Inventory, state: ClusterState, warn: Callable[[str]
         warn(f"newer backups may be missing: {problem}")
     times: dict[str, datetime.datetime] = {name: retention.time_of(name) for name in names}
     if manual := api_session.run(state, record.read_manual_backup, doing="looking for backups"):
-        times[manual.file] = meta.parse_time(manual.time)
+        # The record has only the minute, and a copied file has a later time.
+        end_of_minute = backup_record.to_unix_seconds(manual.time) + 60
+        seconds = min(os.path.getmtime(manual.file), end_of_minute)
+        times[manual.file] = datetime.datetime.fromtimestamp(seconds, datetime.UTC)
     return sorted(times, key=times.__getitem__)[::-1]
 
 

@@ -3,10 +3,7 @@
 import asyncio
 import base64
 import datetime
-import http.server
-import json
 import tarfile
-import threading
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -27,39 +24,15 @@ from control_plane.services.notifier import run as notifier
 from kubeforge.backups import health, scheduled
 from kubeforge.config import backups
 from tests.component.apiserver.storage.encryption_config import KEYS, etcd_flags, key_config, write_config
+from tests.support.notification_receiver import Receiver, receiving
 
 FIRST_KEY, OTHER_KEY, *_ = KEYS
 
 
-class Receiver(http.server.HTTPServer):
-    """Responds with `status`, and keeps the messages that it accepts."""
-
-    def __init__(self) -> None:
-        super().__init__(("127.0.0.1", 0), _Handler)
-        self.status, self.bodies, self.requests = 200, [], []
-        self.url = f"http://127.0.0.1:{self.server_port}"
-
-    def take(self) -> list[tuple[str, str]]:
-        bodies, self.bodies = self.bodies, []
-        return [(event["status"], event["subject"]) for body in bodies for event in body["events"]]
-
-
-class _Handler(http.server.BaseHTTPRequestHandler):
-    def do_POST(self) -> None:
-        body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
-        self.server.requests.append((self.path, self.headers["Authorization"]))
-        if self.server.status == 200:
-            self.server.bodies.append(body)
-        self.send_response(self.server.status)
-        self.end_headers()
-
-
 @pytest.fixture
 def receiver() -> Iterator[Receiver]:
-    with Receiver() as server:
-        threading.Thread(target=server.serve_forever, args=(0.02,), daemon=True).start()
+    with receiving() as server:
         yield server
-        server.shutdown()
 
 
 def with_client(kubeconfig: Path, work: Any) -> Any:

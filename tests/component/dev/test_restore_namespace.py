@@ -11,11 +11,12 @@ import pytest
 
 from control_plane.api import meta, resources
 from control_plane.dev.simulation import behaviour
-from control_plane.lib.datastore_files import archive, snapshot
+from control_plane.lib.datastore_files import archive, retention, snapshot
 from kubeforge import errors, progress
 from kubeforge.addons import applied_records, objects
 from kubeforge.backups import locations
-from kubeforge.backups.partial import lost_addons, model, writing
+from kubeforge.backups import record as manual_backups
+from kubeforge.backups.partial import finding, lost_addons, model, writing
 from kubeforge.change import executor
 from kubeforge.change.step import Context
 from kubeforge.commands import partial_restore
@@ -149,6 +150,17 @@ def test_copy_under_another_name_shares_nothing_with_the_original(shop):
     assert shop.get(resources.CONFIG_MAPS, "settings") and not shop.get(
         resources.CONFIG_MAPS, "settings", "copy"
     )
+
+
+def test_manual_backup_takes_its_place_among_the_scheduled_ones(shop, monkeypatch):
+    now = datetime.datetime.fromtimestamp(os.path.getmtime(shop.file), datetime.UTC)
+    older, newer = (retention.backup_file_name("c", now + datetime.timedelta(seconds=gap)) for gap in (-2, 2))
+    monkeypatch.setattr(locations, "list_backups", lambda inventory, state: ([older, newer], []))
+    manual_backups.record_manual_backup(shop.state, shop.file, now)
+    try:
+        assert finding.newest_first(shop.inventory(), shop.state, print) == [newer, shop.file, older]
+    finally:
+        shop.call(lambda api: api.delete(resources.CONFIG_MAPS, "kubeforge-last-backup", "kube-system"))
 
 
 def test_single_object_is_replaced_only_with_consent(shop):
