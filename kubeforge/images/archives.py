@@ -226,7 +226,7 @@ def open_archive(path: Path, name: str = "") -> Iterator[Archive]:
             archive.load(name)
         except OSError as error:
             raise errors.BundleError(f"{path}: {error.strerror or error}") from error
-        except (tarfile.TarError, KeyError, TypeError, AttributeError, ValueError) as error:
+        except (tarfile.TarError, *layout.MALFORMED) as error:
             reason = f"{error} is missing" if isinstance(error, KeyError) else str(error)
             raise errors.BundleError(
                 f"{path} is not an image archive: {reason}",

@@ -10,6 +10,8 @@ from typing import Any
 
 NAME = "io.containerd.image.name"
 REF_NAME = "org.opencontainers.image.ref.name"
+MALFORMED = (ValueError, LookupError, TypeError, AttributeError, ArithmeticError, RecursionError)
+"""What reading a manifest of the wrong shape can raise."""
 INDEX_TYPE = "application/vnd.oci.image.index.v1+json"
 _BLOCK = tarfile.BLOCKSIZE
 

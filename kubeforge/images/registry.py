@@ -30,7 +30,8 @@ _MANIFEST_TYPES = (
 _DIGEST = re.compile(r"sha256:[0-9a-f]{64}")
 _MAX_DOCUMENT_BYTES = 8 << 20
 _TIMEOUT_SECONDS = 60.0
-_ERRORS = (OSError, http.client.HTTPException, ValueError, KeyError, TypeError, AttributeError)
+_MAX_CHALLENGES = 5
+_ERRORS = (OSError, http.client.HTTPException, *layout.MALFORMED)
 
 
 class PullError(errors.BundleError):
@@ -52,13 +53,14 @@ class _Repository:
         address = urllib.parse.urlsplit(self.url).netloc
         is_origin = address in (origin, registries.api_host(origin))
         self._query = "" if is_origin else f"?ns={origin}"
+        self._schemes = ("https://", "http://") if self.url.startswith("http://") else ("https://",)
         self._scope = f"repository:{path}:pull"
-        logins = {login["host"]: login for login in registries.registry_credentials(settings)}
-        login = logins.get(address)
-        self._basic = (
-            login and "Basic " + base64.b64encode("{username}:{password}".format(**login).encode()).decode()
-        )
-        self._authorization = ""
+        self._logins = {
+            login["host"]: "Basic "
+            + base64.b64encode("{username}:{password}".format(**login).encode()).decode()
+            for login in registries.registry_credentials(settings)
+        }
+        self._authorizations: dict[str, str] = {}
         context = tls_trust.client_context()
         if host["ca"]:
             context.load_verify_locations(cadata=settings[host["ca"]].ca)
@@ -82,24 +84,35 @@ class _Repository:
                 yield chunk
 
     def _get(self, path: str) -> http.client.HTTPResponse:
-        url = f"{self._base}/{path}{self._query}"
-        try:
-            return self._open(url, self._authorization)
-        except urllib.error.HTTPError as error:
-            if error.code != http.HTTPStatus.UNAUTHORIZED or error.url != url:
-                raise
-            self._authorization = self._log_in(error.headers.get("WWW-Authenticate", ""))
-        return self._open(url, self._authorization)
+        """A name may redirect to another registry, which then gets only its own credentials."""
+        url, renewed = f"{self._base}/{path}{self._query}", set[str]()
+        for _ in range(_MAX_CHALLENGES):
+            host = urllib.parse.urlsplit(url).netloc
+            try:
+                return self._open(url, self._authorizations.get(host, ""))
+            except urllib.error.HTTPError as error:
+                if error.code != http.HTTPStatus.UNAUTHORIZED or error.url in renewed:
+                    raise
+                if not error.url.startswith(self._schemes):
+                    raise ValueError("it redirects to a registry that does not use HTTPS") from error
+                is_redirected, url = error.url != url, error.url
+                host = urllib.parse.urlsplit(url).netloc
+                if not (is_redirected and host in self._authorizations):  # A redirect drops the header.
+                    renewed.add(url)
+                    challenges = error.headers.get_all("WWW-Authenticate") or []
+                    self._authorizations[host] = self._log_in(challenges, self._logins.get(host, ""))
+        raise ValueError("it keeps asking for credentials")
 
-    def _log_in(self, challenge: str) -> str:
-        if not challenge.lower().startswith("bearer "):
-            return self._basic or ""
-        fields = dict(re.findall(r'(\w+)="([^"]*)"', challenge))
-        realm = fields.get("realm", "")
-        if not realm.startswith(("https://", "http://" if self.url.startswith("http://") else "https://")):
+    def _log_in(self, challenges: Sequence[str], basic: str) -> str:
+        if not (bearer := next((item for item in challenges if item.lower().startswith("bearer ")), "")):
+            return basic
+        fields = {name.lower(): value for name, value in re.findall(r'(\w+)="([^"]*)"', bearer)}
+        if not (realm := fields.get("realm", "")).startswith(self._schemes):
             raise ValueError(f"its token service {realm!r} does not use HTTPS")
-        query = urllib.parse.urlencode({"service": fields.get("service", ""), "scope": self._scope})
-        with self._open(f"{realm}{'&' if '?' in realm else '?'}{query}", self._basic or "") as response:
+        # A proxy cache has the repository under another name.
+        scopes = fields.get("scope", "").split() or [self._scope]
+        query = urllib.parse.urlencode({"service": fields.get("service", ""), "scope": scopes}, doseq=True)
+        with self._open(f"{realm}{'&' if '?' in realm else '?'}{query}", basic) as response:
             document = json.loads(_read_document(response))
         return f"Bearer {document.get('token') or document['access_token']}"
 

@@ -201,6 +201,10 @@ def run(
         raise errors.MachineError([str(error)], hint=error.hint) from error
     except OSError as error:
         raise errors.BundleError(f"{target}: {error.strerror or error}") from error
+    except layout.MALFORMED as error:
+        raise errors.BundleError(
+            f"a node has sent a malformed manifest: {error!r}", hint="pull or push that image again"
+        ) from error
     finally:
         temp_path.unlink(missing_ok=True)
     return writer.size_bytes

@@ -30,6 +30,13 @@ _CHUNK: Final = 1 << 20
 _TIMEOUT: Final = 60.0
 _RETRY_DELAYS: Final = (1.0, 5.0)
 """Seconds before the second try and the third."""
+_TRANSIENT_CODES: Final = (
+    "RequestTimeout",
+    "IncompleteBody",
+    "OperationAborted",
+    "ConditionalRequestConflict",
+)
+"""They come with the status 400 or 409."""
 _ADDRESS: Final = re.compile(r"s3://([a-z0-9][a-z0-9.-]{1,61}[a-z0-9])((?:/[\w.=-]+)*)/?")
 _AWS_REGION: Final = re.compile(r"[a-z]+(-[a-z]+)+-\d+")
 
@@ -200,7 +207,13 @@ class Bucket:
 
     def delete(self, name: str) -> bool:
         """Deletes an object, and returns whether a versioned bucket keeps its data as an older version."""
-        headers, _ = self._request_with_retries("DELETE", self._prefix + name)
+        try:
+            headers, _ = self._request_with_retries("DELETE", self._prefix + name)
+        except StoreError as error:
+            # Unlike AWS, Google's storage and others report a missing object, also in a repeated request.
+            if error.status == http.HTTPStatus.NOT_FOUND and "NoSuchBucket" not in str(error):
+                return False
+            raise
         return (
             headers.get("x-amz-delete-marker") == "true" or headers.get("x-amz-version-id", "null") != "null"
         )
@@ -306,6 +319,8 @@ class Bucket:
         text = f"{response.status} {reason}"
         if response.status >= http.HTTPStatus.INTERNAL_SERVER_ERROR or response.status in (408, 429):
             return _TransientError(text, response.status)
+        if reason.partition(":")[0] in _TRANSIENT_CODES:
+            return _TransientError(text)
         return StoreError(f"{self._location.url}: {text}", response.status)
 
 

@@ -63,7 +63,7 @@ def unpack(archive: debian_archive.Archive, packages: Iterable[debian_archive.Pa
                 is_license = fnmatch.fnmatch(member.name, "./usr/share/doc/*/copyright")
                 if ".." in path.parts or not (is_license or member.name.startswith(_UNPACKED)):
                     continue
-                if member.issym() and "/" not in member.linkname:
+                if member.issym() and "/" not in member.linkname and member.linkname != "..":
                     path.parent.mkdir(parents=True, exist_ok=True)
                     path.unlink(missing_ok=True)
                     path.symlink_to(_mark_capitals(member.linkname))

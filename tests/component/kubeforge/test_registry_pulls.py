@@ -5,6 +5,7 @@ import hashlib
 import json
 import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from urllib.parse import quote
 
 import pytest
 
@@ -21,12 +22,17 @@ class _Hub(BaseHTTPRequestHandler):
         path, authorization = self.path.partition("?")[0], self.headers.get("Authorization")
         self.server.paths.append(self.path)
         reference, headers, body = path.rpartition("/")[2], {}, b""
-        if path == "/token":
-            status, body = (200, b'{"token": "t"}') if authorization == _LOGIN else (401, b"")
+        if self.headers["Host"].startswith("localhost"):
+            assert not authorization
+            status, headers = 302, {"Location": f"http://127.0.0.1:{self.server.server_port}{self.path}"}
+        elif path == "/token":
+            is_granted = authorization == _LOGIN and quote(self.server.scope, safe="") in self.path
+            status, body = (200, b'{"token": "t"}') if is_granted else (401, b"")
         elif path.startswith("/storage/"):
             status, body = 400 if authorization else 200, self.server.blobs[reference]
         elif authorization != "Bearer t":
             challenge = f'Bearer realm="http://{self.headers["Host"]}/token",service="hub"'
+            challenge += f',scope="{self.server.scope}"' if self.server.scope else ""
             status, headers = 401, {"WWW-Authenticate": challenge}
         elif "/blobs/" in path:
             status, headers = 307, {"Location": f"/storage/{reference}"}
@@ -49,7 +55,7 @@ class _Hub(BaseHTTPRequestHandler):
 def hub(monkeypatch):
     monkeypatch.setenv("no_proxy", "127.0.0.1")
     with ThreadingHTTPServer(("127.0.0.1", 0), _Hub) as server:
-        server.blobs, server.paths = {}, []
+        server.blobs, server.paths, server.scope = {}, [], ""
 
         def add(value, **fields):
             data = value if isinstance(value, bytes) else json.dumps(value).encode()
@@ -106,6 +112,34 @@ def test_unavailable_image_is_named(hub, tmp_path, tag, architecture, reason):
     with pytest.raises(registry.PullError, match=f"cannot pull docker.io/team/app:{tag}: http.*{reason}"):
         registry.pull(f"docker.io/team/app:{tag}", [architecture], hub.settings, tmp_path / "app.tar")
     assert not list(tmp_path.iterdir())
+
+
+@pytest.mark.parametrize(
+    "mirror", ["http://127.0.0.1:{}/v2/cache", "http://localhost:{}"], ids=["Harbor", "alias"]
+)
+def test_token_is_requested_for_what_the_challenge_names(hub, tmp_path, monkeypatch, mirror):
+    monkeypatch.setenv("no_proxy", "127.0.0.1,localhost")
+    hub.scope = "repository:cache/team/app:pull"
+    hub.settings["docker.io"] = RegistrySettings(mirrors=(mirror.format(hub.server_port),), fallback=False)
+    hub.settings[f"localhost:{hub.server_port}"] = RegistrySettings(username="other", password="host")
+    registry.pull("docker.io/team/app:1", ["amd64"], hub.settings, tmp_path / "app.tar")
+    assert sum(path.startswith("/token") for path in hub.paths) == 1
+
+
+@pytest.mark.parametrize(
+    "manifest",
+    [
+        b"[" * 200_000,
+        b"null",
+        b'{"manifests": [[]]}',
+        b'{"config": {"digest": "sha256:' + b"0" * 64 + b'", "size": Infinity}, "layers": []}',
+    ],
+    ids=["deep", "null", "list", "size"],
+)
+def test_malformed_manifest_is_an_error_with_the_images_name(hub, tmp_path, manifest):
+    hub.blobs["odd"] = manifest
+    with pytest.raises(registry.PullError, match=r"cannot pull docker\.io/team/app:odd"):
+        registry.pull("docker.io/team/app:odd", ["amd64"], hub.settings, tmp_path / "app.tar")
 
 
 def test_wrong_credentials_are_reported(hub, tmp_path):

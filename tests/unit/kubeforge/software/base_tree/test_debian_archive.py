@@ -185,6 +185,18 @@ def test_names_that_differ_only_in_case_do_not_collide_on_macos(tmp_path):
     assert sorted(build._normalize(tarfile.TarInfo(name)).name for name in unpacked) == names
 
 
+def test_links_in_a_package_lead_nowhere_else(tmp_path, monkeypatch):
+    with tarfile.open(fileobj=(content := io.BytesIO()), mode="w") as files:
+        for name in ("./usr/lib/a", "./usr/lib/a/b", "./usr/lib/a/b/c"):
+            link = tarfile.TarInfo(name)
+            link.type, link.linkname = tarfile.SYMTYPE, ".."
+            files.addfile(link)
+        files.addfile(tarfile.TarInfo("./usr/lib/a/b/c/escaped"), io.BytesIO())
+    monkeypatch.setattr(debs, "open_files", lambda data: tarfile.open(fileobj=io.BytesIO(data)))  # noqa: SIM115
+    build.unpack(SimpleNamespace(download=lambda _: content.getvalue()), ["odd"], tmp_path / "root")
+    assert [path.name for path in tmp_path.iterdir()] == ["root"]
+
+
 def test_versions_are_ordered_as_by_dpkg():
     """The order was checked with `dpkg --compare-versions`."""
     versions = ["1.0~~", "1.0~rc1-1", "1.0", "1.0-1~deb13u1", "1.0-1", "1.0-1+b1", "1.0-1+deb13u2", "1.0-1.1"]

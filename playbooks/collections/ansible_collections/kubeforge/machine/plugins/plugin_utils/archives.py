@@ -63,7 +63,7 @@ def unpack_wheels(wheels: Iterable[Path], checksums: dict[str, str], target: Pat
                 if UNWANTED.search(name):
                     continue
                 parts = name.split("/")
-                if parts[0].endswith(".data"):
+                if parts[0].endswith(".data") and ".." not in parts:  # `extract` drops those parts.
                     if len(parts) < 3 or parts[1] not in ("purelib", "platlib") or name.endswith("/"):
                         continue
                     destination = target.joinpath(*parts[2:])
