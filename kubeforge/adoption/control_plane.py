@@ -89,7 +89,7 @@ def canonical_cidrs(text: str) -> str:
         return text  # The inventory's validation reports it.
 
 
-def flag_problem(name: str, flag: str, value: str) -> str:
+def flag_problem(name: str, flag: str, value: str, others: Mapping[str, str] | None = None) -> str:
     """Return why our service would not start with a flag, or ""."""
     if flag == "tls-cipher-suites":
         # Discouraged suites are left out, because checking them would log a warning.
@@ -98,13 +98,13 @@ def flag_problem(name: str, flag: str, value: str) -> str:
             ciphers.openssl_ciphers(suites)
         except UsageError as error:
             return str(error)
-    return component_flags.flag_error(name, flag, value)
+    return component_flags.flag_error(name, flag, value, others)
 
 
 def check(name: str, flags: Mapping[str, str], findings: Findings) -> None:
     """Report the flags that our service rejects, or accepts without effect."""
     for flag, value in flags.items():
-        if problem := flag_problem(name, flag, value):
+        if problem := flag_problem(name, flag, value, flags):
             findings.blockers.add(f"{name}: {problem}; remove or change --{flag} on the machines")
         elif name in component_flags.TABLES:
             for warning in component_flags.TABLES[name].parse([f"--{flag}={value}"]).warnings:

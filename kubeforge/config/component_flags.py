@@ -28,8 +28,11 @@ _CONTROL: Final = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f]")
 _EXIT_IMMEDIATELY_FLAGS: Final = ("validate-only", "help", "version")
 
 
-def flag_error(component: str, flag: str, value: str) -> str:
-    """Return why a component would not start with a flag or break others with it, or nothing."""
+def flag_error(component: str, flag: str, value: str, others: Mapping[str, str] | None = None) -> str:
+    """Return why a component would not start with a flag or break others with it, or nothing.
+
+    A value may be valid only with one of the `others`, as for the two thresholds of image garbage collection.
+    """
     if not _NAME.fullmatch(flag):
         return f"{flag!r} is not the name of a flag"
     if _CONTROL.search(value):
@@ -38,11 +41,17 @@ def flag_error(component: str, flag: str, value: str) -> str:
         return f"with --{flag} the service would exit instead of running"
     if problem := fixed_locations.flag_error(component, flag, value):
         return problem
-    table = TABLES.get(component)
-    if table is None:
+    if component not in TABLES:
         return ""
+    own = f"--{flag}={value}"
+    pairs = ([f"--{name}={text}", own] for name, text in (others or {}).items())
+    problem = _parsing_error(component, [own])
+    return problem if problem and all(_parsing_error(component, pair) for pair in pairs) else ""
+
+
+def _parsing_error(component: str, arguments: list[str]) -> str:
     try:
-        values = table.parse([f"--{flag}={value}"])
+        values = TABLES[component].parse(arguments)
         if component == kubelet.COMMAND:
             kubelet_configuration.read(kubelet.to_configuration_fields(values))
     except (UsageError, ValueError) as error:

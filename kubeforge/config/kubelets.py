@@ -288,7 +288,16 @@ def _validate_raw_config(settings: KubeletSettings) -> Problems:
         elif setting in KubeletSettings.__struct_fields__:
             yield ("config", key), f"use the setting {setting} instead, next to config"
         else:
-            try:
-                upstream.read({key: value})
-            except ValueError as error:
-                yield ("config", key), _message_without_location(error, key)
+            yield from ((("config", key), text) for text in raw_field_errors(key, value, settings.config))
+
+
+def raw_field_errors(key: str, value: object, others: Mapping[str, object]) -> Iterator[str]:
+    """Yield why a field is invalid, unless it is valid together with one of the `others`."""
+    errors = []
+    for companion in ({}, *({name: other} for name, other in others.items())):
+        try:
+            upstream.read(companion | {key: value})
+            return
+        except ValueError as error:
+            errors.append(_message_without_location(error, key))
+    yield errors[0]

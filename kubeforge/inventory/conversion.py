@@ -158,7 +158,7 @@ def add_corefile(path: Path, result: Imported) -> None:
 
 def _import_kubespray(reader: Reader) -> Imported:
     result = Imported(settings=settings_reader.raw_settings(reader))
-    result.unsupported = dict(reader.unread_variables)
+    result.unsupported, result.notes = dict(reader.unread_variables), reader.import_notes
     result.groups = {group: {} for group in model.GROUPS}
     for name, groups in reader.roles_by_machine.items():
         variables = _machine_variables(

@@ -52,6 +52,8 @@ class Reader:
         self.become_password: str | None = None
         self.unread_variables: dict[str, str] = {}
         """Variables that are set and have no effect, with advice."""
+        self.import_notes: list[str] = []
+        """What to check about the variables that were read from kubespray."""
         self.unevaluable_variables: dict[str, str] | None = None
         """If it is set, it collects why variables cannot be evaluated, instead of `problems`."""
         self.last_block_name: str | None = None

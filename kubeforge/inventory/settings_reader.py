@@ -63,6 +63,7 @@ def _kubespray_settings(reader: Reader) -> result.Settings:
     imported_settings = kubespray_importer.import_kubespray_variables(
         reader.tracked_variables(first_machine, set(filter(is_read_elsewhere, first_host_vars)))
     )
+    reader.import_notes = imported_settings.notes
     reader.unread_variables = imported_settings.unsupported | reader.unread_variables
     for host in reader.roles_by_machine:
         variables = reader.host_variables(host)

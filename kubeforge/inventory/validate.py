@@ -328,7 +328,7 @@ def _validate_components(inventory: model.Inventory) -> Problems:
         for flag, value in flags.items():
             if flag.startswith("-"):
                 yield (*key_path, flag), f"write the flag without dashes: {flag.lstrip('-')}"
-            elif problem := component_flags.flag_error(component, flag, value):
+            elif problem := component_flags.flag_error(component, flag, value, flags):
                 yield (*key_path, flag), problem
 
 

@@ -28,12 +28,38 @@ class ForeignLoader(_Loader):
     """Reads the files of other installers, with the numbers of `scalar_text.with_text`."""
 
     def construct_document(self, node: yaml.Node) -> Any:
+        _merge_repeated_keys(node, set())
         return super().construct_document(scalar_text.retag(node, names=_FOREIGN_TEXT))
 
     def construct_object(self, node: yaml.Node, deep: bool = False) -> Any:
         value = super().construct_object(node, deep)
         is_typed = node.tag.endswith((":int", ":float", ":timestamp"))
         return scalar_text.with_text(value, node.value) if is_typed else value
+
+
+def _merge_repeated_keys(node: yaml.Node, seen: set[int]) -> None:
+    """People append a second `mirrors:` to a file, and mean both. Raises: yaml.YAMLError for other values."""
+    if id(node) in seen or isinstance(node, yaml.ScalarNode):
+        return
+    seen.add(id(node))
+    children = node.value
+    if isinstance(node, yaml.MappingNode):
+        pairs: dict[object, tuple[yaml.Node, yaml.Node]] = {}
+        for key, value in node.value:
+            name = key.value if isinstance(key, yaml.ScalarNode) and key.value != "<<" else id(key)
+            first = pairs.get(name, (key, None))[1]
+            if isinstance(first, yaml.MappingNode) and isinstance(value, yaml.MappingNode):
+                value = yaml.MappingNode(
+                    value.tag, [*first.value, *value.value], value.start_mark, value.end_mark
+                )
+            elif first and first.value not in ("", value.value):
+                problem = f"{name} is repeated with another value; keep one, or merge them"
+                raise yaml.MarkedYAMLError(problem=problem, problem_mark=key.start_mark)
+            pairs[name] = (key, value)
+        node.value = list(pairs.values())
+        children = [value for _, value in node.value]
+    for child in children:
+        _merge_repeated_keys(child, seen)
 
 
 def load_foreign(content: str) -> Any:

@@ -76,11 +76,13 @@ def supported_arguments(component: str, arguments: Iterable[Argument]) -> dict[s
     """Return the arguments that the component supports, with repeated list flags joined by commas."""
     table = component_flags.TABLES.get(component)
     by_name: dict[str, Argument] = {}
+    arguments = list(arguments)
+    others = {argument.name: argument.value for argument in arguments}
     for argument in arguments:
         name, value, _ = argument
         if name in _PER_MACHINE_FLAGS:
             argument.reject("KubeForge sets this flag for each machine")
-        elif problem := component_flags.flag_error(component, name, value):
+        elif problem := component_flags.flag_error(component, name, value, others):
             argument.reject(problem)
         elif name not in by_name or by_name[name].value == value:
             by_name[name] = argument

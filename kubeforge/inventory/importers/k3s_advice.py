@@ -48,6 +48,9 @@ _NAMES_BY_ADVICE = {
     ),
     "set mirrors under registries": ("system-default-registry",),
     "copy that file next to config.yaml, and convert again": ("private-registry",),
+    "copy that file into the variable registries_config_yaml and convert again, or set registries": (
+        *("rke2_registry_config_file_path", "registry_config_file_path", "rke2_custom_registry_path"),
+    ),
     "KubeForge installs containerd; for another runtime, set container_runtime.endpoint": ("docker",),
     "the directories are fixed, except node_storage.path": ("data-dir",),
     "set monitoring.enabled": ("etcd-expose-metrics", "supervisor-metrics"),
@@ -71,3 +74,4 @@ _NAMES_BY_ADVICE = {
     "this is an option of RKE2; use --from rke2 for its files": ("cni", "profile"),
 }
 ADVICE = {name: advice for advice, names in _NAMES_BY_ADVICE.items() for name in names}
+FOR_RKE2 = ADVICE | dict.fromkeys(("cni", "profile"), "only the servers' value is imported")

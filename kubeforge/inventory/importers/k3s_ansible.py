@@ -118,7 +118,7 @@ def import_k3s_hosts(hosts: Mapping[str, Host], product: Product = "k3s") -> Imp
     _note_deleted_paths(result)
     _skip_variables_of_the_other_role(list(hosts.values()))
     for document in tracked_values:
-        result.record_unread_values(document, k3s_advice.ADVICE)
+        result.record_unread_values(document, k3s_advice.ADVICE if product == "k3s" else k3s_advice.FOR_RKE2)
     return result
 
 
@@ -212,8 +212,8 @@ def _parse_yaml_variable(source: TrackedValue) -> TrackedValue:
         return TrackedValue(None)
     try:
         return TrackedValue(yaml_reader.load_foreign("\n".join(source.read_strings())), source.name)
-    except yaml.YAMLError:
-        source.reject("this is not valid YAML")
+    except yaml.YAMLError as error:
+        source.reject(f"this is not valid YAML: {getattr(error, 'problem', error)}")
         return TrackedValue(None)
 
 

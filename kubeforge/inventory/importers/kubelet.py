@@ -65,10 +65,8 @@ def import_configuration(document: TrackedValue, result: Imported) -> Settings:
             set_nested_value(kubelet_settings, name, nodes)
         elif name in kubelets.KubeletSettings.__struct_fields__:
             kubelet_settings[name] = entry.read_whole_value()
-        elif problems := list(
-            kubelets.validate_settings(kubelets.KubeletSettings(config={key: entry.value}))
-        ):
-            entry.reject(problems[0][1])
+        elif problem := next(kubelets.raw_field_errors(key, entry.value, document.value), ""):
+            entry.reject(problem)
         else:
             kubelet_settings.setdefault("config", {})[key] = entry.read_whole_value()
     return kubelet_settings

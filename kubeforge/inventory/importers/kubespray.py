@@ -3,8 +3,10 @@
 Source: kubespray's inventory/sample, docs/ansible/vars.md and roles/kubespray_defaults.
 """
 
+import re
 from collections.abc import Iterable
 from typing import Any
+from urllib.parse import urlsplit
 
 from kubeforge.config import metal, schema
 from kubeforge.inventory.importers import corefile, flags, kubespray_defaults, proxy
@@ -42,6 +44,24 @@ _OIDC = {
     "kube_oidc_username_prefix": "oidc-username-prefix",
     "kube_oidc_groups_claim": "oidc-groups-claim",
     "kube_oidc_groups_prefix": "oidc-groups-prefix",
+}
+_IMAGE_REPOSITORIES = {
+    "kube_image_repo": "registry.k8s.io",
+    "gcr_image_repo": "gcr.io",
+    "github_image_repo": "ghcr.io",
+    "docker_image_repo": "docker.io",
+    "quay_image_repo": "quay.io",
+}
+#: Advice for the variables of offline sites, by a pattern of their names.
+_OFFLINE_ADVICE = {
+    r"files_repo|(github|dl_k8s_io|storage_googleapis|get_helm|.+_download)_url": (
+        "set software.mirror, and put KubeForge's versions there; or see docs/air-gap.md"
+    ),
+    r"(yum|debian|ubuntu)_repo|.+_repo_(base_url|gpgkey|repokey)": (
+        "machines use their own package sources; for bundled packages, set software.debian_mirror"
+    ),
+    r"pod_infra_image_(repo|tag)": "set images.pause",
+    r"registry_host|.+_image_repo": "list it as a mirror under registries",
 }
 ADVICE = {
     "kube_version": VERSION_ADVICE,
@@ -100,6 +120,9 @@ def import_kubespray_variables(variables: TrackedValue) -> Imported:
         if name in ADVICE:
             entry.accept_if_one_of(False, "false", "containerd", "/var/lib/etcd")
     result.record_unread_values(variables, ADVICE)
+    for name, advice in result.unsupported.items():
+        matches = (text for pattern, text in _OFFLINE_ADVICE.items() if re.fullmatch(pattern, name))
+        result.unsupported[name] = advice or next(matches, "")
     defaults = [
         name
         for name, advice in result.unsupported.items()
@@ -157,7 +180,7 @@ def _import_api_address(variables: TrackedValue, result: Imported) -> None:
         host = variables["apiserver_loadbalancer_domain_name"].read_text()
         set_nested_value(result.settings, "api.host", host or (None if result.get("api.vip") else address))
         result.copy_scalar_setting("api.port", load_balancer["port"])
-        if host and not result.get("api.vip"):
+        if host not in ("", address) and not result.get("api.vip"):
             load_balancer["address"].reject(
                 f"KubeForge does not edit /etc/hosts, so {host} must resolve in DNS"
             )
@@ -251,6 +274,23 @@ def _import_registries(variables: TrackedValue, result: Imported) -> None:
                 registries.setdefault("*" if name == "_default" else name, {}).setdefault(
                     "mirrors", []
                 ).append(url)
+    insecure = variables["containerd_insecure_registries"]
+    for entry in insecure.items():
+        registries.setdefault(entry.read_text().rpartition("://")[2].rstrip("/"), {})["insecure"] = True
+    for name, entry in (*insecure.entries().items(), *variables["containerd_registries"].entries().items()):
+        for url in entry.read_strings():
+            if name in insecure.entries():
+                registries.setdefault(urlsplit(url).netloc or name, {})["insecure"] = True
+            if urlsplit(url).netloc not in ("", name, f"registry-1.{name}"):
+                registries.setdefault(name, {}).setdefault("mirrors", []).append(url)
+    for variable, name in _IMAGE_REPOSITORIES.items():
+        host, _, path = variables[variable].read_text().rstrip("/").partition("/")
+        if host not in ("", name):
+            url = f"https://{host}/v2/{path}" if path else f"https://{host}"
+            registries.setdefault(name, {}).setdefault("mirrors", []).insert(0, url)
+            result.notes.append(
+                f"{variable}: it now mirrors {name}, and needs the images of `kubeforge images required`."
+            )
     set_nested_value(result.settings, "registries", registries)
 
 
