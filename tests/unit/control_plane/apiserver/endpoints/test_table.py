@@ -67,6 +67,17 @@ POD_SPEC = {"containers": [{"name": "c"}], "initContainers": [{"name": "i"}, {"n
         ),
         ({}, {"phase": "Failed", "containerStatuses": [terminated_status(exitCode=3)]}, "ExitCode:3"),
         ({}, {"phase": "Failed", "containerStatuses": [terminated_status(signal=9)]}, "Signal:9"),
+        (
+            {},
+            {
+                "phase": "Failed",
+                "containerStatuses": [
+                    terminated_status(reason="Completed"),
+                    terminated_status(reason="Error", exitCode=1),
+                ],
+            },
+            "Error",
+        ),
         ({}, {"phase": "Pending", "initContainerStatuses": [waiting_status("PodInitializing")]}, "Init:0/2"),
         ({}, {"phase": "Pending", "initContainerStatuses": [terminated_status(exitCode=0), {}]}, "Init:1/2"),
         (
