@@ -6,6 +6,7 @@ Warnings about skipped parts of an inventory are treated as errors.
 """
 
 import contextlib
+import functools
 import getpass
 import os
 import re
@@ -113,6 +114,12 @@ class _PromptedSecret(vault.VaultSecret):  # type: ignore[misc]
         return self._password
 
 
+@functools.cache
+def _prompted_secret(_sources: model.Sources, _vault_id: str) -> _PromptedSecret:
+    """`watch` and the dashboard read the inventory again and again, and must ask only once."""
+    return _PromptedSecret()
+
+
 def _vault_secrets(sources: model.Sources, loader: DataLoader) -> list[tuple[str, vault.VaultSecret]]:
     """The vaults' passwords, in the order in which ansible-playbook tries them."""
     identities = [str(item) for item in constants.config.get_config_value("DEFAULT_VAULT_IDENTITY_LIST")]
@@ -122,7 +129,7 @@ def _vault_secrets(sources: model.Sources, loader: DataLoader) -> list[tuple[str
     for identity in identities:
         vault_id, _, file = identity.rpartition("@")
         if file.startswith("prompt"):
-            secrets.append((vault_id or "default", _PromptedSecret()))
+            secrets.append((vault_id or "default", _prompted_secret(sources, vault_id or "default")))
             continue
         try:
             secret = vault.get_file_vault_secret(filename=file, vault_id=vault_id or None, loader=loader)
@@ -135,7 +142,7 @@ def _vault_secrets(sources: model.Sources, loader: DataLoader) -> list[tuple[str
         loader.set_vault_secrets(secrets)
     should_prompt = sources.ask_vault_password
     if should_prompt or (should_prompt is None and not secrets and sys.stdin.isatty()):
-        secrets.append(("default", _PromptedSecret()))
+        secrets.append(("default", _prompted_secret(sources, "default")))
     return secrets
 
 

@@ -241,6 +241,20 @@ def test_ansible_vault_is_decrypted_and_missing_password_is_reported(
         monkeypatch.setenv("ANSIBLE_VAULT_PASSWORD_FILE", str(password))
 
 
+def test_vault_password_is_asked_once_however_often_the_inventory_is_read(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    prompts: list[str] = []
+    monkeypatch.setattr("getpass.getpass", lambda prompt: prompts.append(prompt) or PASSWORD)
+    files = {
+        "hosts": "[control_plane]\ncp1 ansible_host=192.0.2.1\n",
+        "group_vars/all.yml": encrypt("kubeforge: {name: hidden}\n"),
+    }
+    sources = model.Sources(paths=(str(write(tmp_path / "inventory", files)),), ask_vault_password=True)
+    assert [load.load(sources).settings.name for _ in range(2)] == ["hidden"] * 2
+    assert len(prompts) == 1
+
+
 MACHINE = "control_plane: {hosts: {cp1: {ansible_host: 192.0.2.1}}}\n"
 
 
