@@ -1,7 +1,9 @@
 """`kubeforge dashboard`: serves a web dashboard on the admin host."""
 
 import asyncio
+import logging
 import os
+import signal
 import sys
 import webbrowser
 from pathlib import Path
@@ -10,8 +12,9 @@ from typing import Annotated
 import typer
 
 from kubeforge import api_session, errors
-from kubeforge.cli import common, output, signals
+from kubeforge.cli import common, inventories, output, signals
 from kubeforge.dashboard import cluster, server
+from kubeforge.inventory import load
 
 
 def dashboard(
@@ -53,7 +56,13 @@ def dashboard(
             common.refresh_state(cluster_inventory, state)  # It has other admin hosts' unfinished work.
         except errors.StateError as error:
             common.print_warnings([f"{error.message} ({error.hint})"])
-        cluster_view = cluster.Cluster(cluster_inventory, state)
+        cluster_view = cluster.Cluster(
+            cluster_inventory,
+            state,
+            reload_inventory=lambda: load.load(inventories.sources_or_default(inventory), strict=False),
+        )
+    # The page reports a watch that fails. The informer would repeat that here at every attempt.
+    logging.getLogger("control_plane.client.informer").setLevel(logging.ERROR)
     with signals.interrupt_on_signals():
         try:
             api_session.run_coroutine(
@@ -77,10 +86,16 @@ async def _serve_dashboard(cluster_view: cluster.Cluster, port: int, *, browser:
     output.echo("Press Ctrl-C to stop.")
     if browser:
         await asyncio.to_thread(webbrowser.open, url)
+    loop, stop_signals = asyncio.get_running_loop(), (signal.SIGINT, signal.SIGTERM)
     try:
         async with cluster.run_updates(cluster_view) as update_task:
-            await update_task
+            # An exception from a signal handler would fail the request that is being served.
+            for number in stop_signals:
+                loop.add_signal_handler(number, update_task.cancel)
+            await asyncio.wait([update_task])
     finally:
+        for number in stop_signals:  # Another signal must interrupt the wait for checks that still run.
+            loop.remove_signal_handler(number)
         await dashboard.stop()
 
 

@@ -5,21 +5,22 @@ import contextlib
 import time
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable
+from http import HTTPStatus
 from pathlib import Path
 from typing import Any
 
 import msgspec
 
 from control_plane.api import errors as api_errors
-from control_plane.api.meta import Object, name_of
+from control_plane.api.meta import Object, key_of, name_of
 from control_plane.api.resources import EVENTS, NODES, PODS
 from control_plane.client import config, rest
-from control_plane.client.informer import SharedInformerFactory
+from control_plane.client.informer import Informer
+from control_plane.lib.datastore_files.record import Record
 from control_plane.services.cluster_autoscaler import messages
 from kubeforge import api_session, errors, terminal, vault_values, waiting
 from kubeforge.backups import record
-from kubeforge.commands import plan
-from kubeforge.dashboard import rows
+from kubeforge.dashboard import comparison, events, rows, sources
 from kubeforge.inventory import members, model
 from kubeforge.membership import removal_plan
 from kubeforge.state import local as states
@@ -31,22 +32,29 @@ HEALTH_POLL_SECONDS = 5.0
 SAMPLE_SECONDS = 15.0
 """Seconds between usage samples, which is the metrics API's resolution."""
 MACHINE_POLL_SECONDS = 60.0
+_SNAPSHOT_SECONDS = 10
+"""How long a snapshot serves while nothing changes. Some of its values depend on age."""
 _MAX_SAMPLES = 6 * 3600 // int(SAMPLE_SECONDS)
 _METRICS = "/apis/metrics.k8s.io/v1beta1"
+_WATCHED = {"nodes": NODES, "pods": PODS, "events": EVENTS}
 
-
-class Comparison(msgspec.Struct, frozen=True, kw_only=True):
-    """The progress and result of a `kubeforge plan` that the user requested."""
-
-    running: bool = False
-    step: str = ""
-    time: float = 0.0
-    error: str = ""
-    items: tuple[rows.Row, ...] = ()
+# Each source's name, what the page calls it, and the seconds after which it is out of date.
+_API_SOURCES = (
+    ("nodes", "nodes", 2 * sources.WATCH_SECONDS),
+    ("pods", "pods", 2 * sources.WATCH_SECONDS),
+    ("events", "Events", 2 * sources.WATCH_SECONDS),
+    ("metrics", "CPU and memory usage", 2 * SAMPLE_SECONDS),
+    ("workloads", "the checks of workloads", 3 * SAMPLE_SECONDS),
+)
+_INSTALLATION_SOURCES = (
+    ("records", "user tokens and manual backups", 6 * HEALTH_POLL_SECONDS),
+    ("machines", "the checks of machines, backups and certificates", 3 * MACHINE_POLL_SECONDS),
+    ("inventory", "the inventory", 3 * MACHINE_POLL_SECONDS),
+)
 
 
 class Cluster:
-    """The dashboard's live view of a cluster. `revision` increases with every change.
+    """The dashboard's live view of a cluster.
 
     With a `kubeconfig` instead of an inventory and its state, it has only what the API knows.
     """
@@ -57,11 +65,13 @@ class Cluster:
         state: states.ClusterState | None = None,
         *,
         kubeconfig: Path = Path(),
+        reload_inventory: Callable[[], model.Inventory] | None = None,
     ) -> None:
         """Raises: errors.ConfigError if `kubeconfig` is unusable."""
-        self.revision = 1
-        self.plan_status = Comparison()
         self._installation = (inventory, state) if inventory and state else None
+        self._reload_inventory = reload_inventory
+        self._inventory_lock = asyncio.Lock()
+        """Reading an inventory clears Ansible's caches, which all threads share."""
         self._kubeconfig = state.super_admin_kubeconfig if state else kubeconfig
         self._api_target: states.ClusterState | config.ClientConfig
         if inventory and state:
@@ -73,282 +83,246 @@ class Cluster:
                 raise errors.ConfigError([f"--kubeconfig: {error}"]) from error
             self._api_url = self._api_target.server
             self.name = self._api_url.partition("://")[2]
-        self._api_error = ""
-        self._informers_synced = False
-        self._listers: dict[str, Callable[[], list[Object]]] = {}
+        self._api_health = sources.Source("api", "the API", 2 * HEALTH_POLL_SECONDS)
+        self._sources = {
+            fields[0]: sources.Source(*fields)
+            for fields in (*_API_SOURCES, *(_INSTALLATION_SOURCES if self._installation else ()))
+        }
+        self._listers: dict[str, Callable[[], list[Object]]] = dict.fromkeys(_WATCHED, list)
+        self._event_rows: list[rows.Row] | None = None
+        self._has_metrics = True
         self._latest_usage: dict[str, tuple[float, float]] = {}
         self._usage_samples: deque[tuple[float, dict[str, tuple[float, float]]]] = deque(maxlen=_MAX_SAMPLES)
-        self._machine_rows: dict[str, rows.Row] = {}
-        self._certificate_rows: list[rows.Row] = []
         self._user_credentials: list[rows.Row] = []
-        self._backup_row: rows.Row = {}
+        self._manual_backup: Record | None = None
         self._status: observation.Status | None = None
         self._related_objects = cluster_objects.Objects()
         self._pending_pod_reasons = messages.Reasons()
-        self._cached_key, self._cached_snapshot = (0, 0), b""
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._comparison = comparison.Comparison()
+        self._comparison_task: asyncio.Task[None] | None = None
+        self._revision = 1
+        self._seen_state: object = None
+        self._cached_revision, self._cached_snapshot = 0, b""
 
     async def run(self) -> None:
         """Runs until cancelled."""
+        source = self._sources
+        watched = {resource: source[name] for name, resource in _WATCHED.items()}
         filters = node_fit.PendingReasonsClient(self._kubeconfig)
-        try:
-            async with api_session.connect(self._api_target, api_session.Patience.BRIEF) as api:
-                informers = SharedInformerFactory(api)
-                for name, resource in (("nodes", NODES), ("pods", PODS), ("events", EVENTS)):
-                    informer = informers.informer(resource)
-                    informer.on_change(self._bump_revision)
-                    self._listers[name] = informer.lister.list
-                async with asyncio.TaskGroup() as group:
-                    group.create_task(informers.run())
-                    group.create_task(self._wait_for_informers(informers))
-                    group.create_task(
-                        self._run_periodically(HEALTH_POLL_SECONDS, lambda: self._poll_api_status(api))
-                    )
-                    group.create_task(self._run_periodically(SAMPLE_SECONDS, lambda: self._sample_usage(api)))
-                    group.create_task(
-                        self._run_periodically(
-                            HEALTH_POLL_SECONDS, lambda: self._explain_pending_pods(filters)
-                        )
-                    )
-                    group.create_task(self._run_periodically(MACHINE_POLL_SECONDS, self._poll_machines))
-                    group.create_task(
-                        self._run_periodically(SAMPLE_SECONDS, lambda: self._poll_related_objects(api))
-                    )
-        finally:
-            await filters.close()
+        async with contextlib.AsyncExitStack() as stack:
+            stack.push_async_callback(filters.close)
+            api = await stack.enter_async_context(
+                api_session.connect(self._api_target, api_session.Patience.BRIEF)
+            )
+            watches = await stack.enter_async_context(sources.WatchClient(api.config, watched))
+            group = await stack.enter_async_context(asyncio.TaskGroup())
+            for name, resource in _WATCHED.items():
+                informer: Informer[Object] = Informer(watches, resource)
+                informer.on_change(self._on_event_change if name == "events" else self._bump_revision)
+                self._listers[name] = informer.lister.list
+                group.create_task(informer.run())
+
+            def poll(polled: sources.Source, seconds: float, read: Callable[[], Awaitable[None]]) -> None:
+                group.create_task(self._poll(polled, seconds, read))
+
+            poll(self._api_health, HEALTH_POLL_SECONDS, lambda: _check_health(api))
+            poll(source["metrics"], SAMPLE_SECONDS, lambda: self._sample_usage(api))
+            poll(source["workloads"], SAMPLE_SECONDS, lambda: self._read_related_objects(api))
+            group.create_task(self._explain_pending_pods(filters))
+            if self._installation:
+                poll(source["records"], HEALTH_POLL_SECONDS, lambda: self._read_records(api))
+                poll(source["inventory"], MACHINE_POLL_SECONDS, self._read_inventory)
+                poll(source["machines"], MACHINE_POLL_SECONDS, self._check_machines)
 
     def _bump_revision(self, *_: object) -> None:
-        self.revision += 1
+        self._revision += 1
 
-    async def _wait_for_informers(self, informers: SharedInformerFactory) -> None:
-        await informers.wait_for_sync()
-        self._informers_synced = True
+    def _on_event_change(self, _: object) -> None:
+        self._event_rows = None
         self._bump_revision()
-
-    async def _run_periodically(self, seconds: float, operation: Callable[[], Awaitable[None]]) -> None:
-        while True:
-            await operation()
-            await waiting.sleep(seconds)
 
     # -- polling
 
-    async def _poll_api_status(self, api: rest.Client) -> None:
-        """Poll the API's health, the user tokens and the last backup."""
-        problem = ""
-        try:
-            await api.raw("GET", "/readyz", timeout=HEALTH_POLL_SECONDS)
-            if self._installation:
-                await self._poll_records(api)
-        except rest.Unavailable as error:
-            problem = f"The API is unavailable: {api_session.failure_reason(error)}"
-        except api_errors.StatusError as error:
-            problem = f"The API returns an error: {error.message}"
-        if problem != self._api_error:
-            self._api_error = problem
+    async def _poll(
+        self, source: sources.Source, seconds: float, read: Callable[[], Awaitable[None]]
+    ) -> None:
+        while True:
+            with source.reading():
+                await read()
             self._bump_revision()
+            await waiting.sleep(seconds / 3 if source.error else seconds)
 
-    async def _poll_records(self, api: rest.Client) -> None:
-        last_backup = await record.read_manual_backup(api)
-        now = time.time()
-        credentials = await tokens.list_credentials(api, rows.to_datetime(now))
+    async def _read_records(self, api: rest.Client) -> None:
+        self._manual_backup = await record.read_manual_backup(api)
         self._user_credentials = [
-            {
-                "what": f"token of {credential.user}",
-                "ends": credential.expires.timestamp(),
-                "renewed": True,
-            }
-            for credential in credentials
+            {"what": f"token of {credential.user}", "ends": credential.expires.timestamp(), "renewed": True}
+            for credential in await tokens.list_credentials(api, rows.to_datetime(time.time()))
         ]
-        self._backup_row = msgspec.to_builtins(last_backup) if last_backup else {}
 
-    async def _poll_related_objects(self, api: rest.Client) -> None:
+    async def _read_related_objects(self, api: rest.Client) -> None:
         """Read the volumes and workloads that explain the problems of nodes and pods."""
-        try:
-            found = await cluster_objects.read_related(api, self._listers["nodes"](), self._listers["pods"]())
-        except rest.Unavailable, api_errors.StatusError:
-            return  # The other polls report that.
-        self._related_objects = cluster_objects.Objects(pvs=found.pvs, refusals=found.refusals)
-        self._bump_revision()
+        while self._is_loading("nodes") or self._is_loading("pods"):
+            await waiting.sleep(0.1)
+        found = await cluster_objects.read_related(api, self._listers["nodes"](), self._listers["pods"]())
+        # Without the nodes, every local volume would seem to be on one that has left the cluster.
+        pvs = found.pvs if self._sources["nodes"].read_at else ()
+        self._related_objects = cluster_objects.Objects(pvs=pvs, refusals=found.refusals)
+
+    def _is_loading(self, name: str) -> bool:
+        gap = self._sources[name].gap(time.time())
+        return gap is not None and gap.state == "loading"
 
     async def _sample_usage(self, api: rest.Client) -> None:
-        """Sample node and pod usage. Without the metrics API, the charts stay empty."""
-        usages: list[dict[str, tuple[float, float]]] = []
-        for resource in ("nodes", "pods"):
-            try:
-                response = await api.raw("GET", f"{_METRICS}/{resource}", timeout=SAMPLE_SECONDS)
-            except rest.Unavailable, api_errors.StatusError:
-                return
-            usages.append(rows.parse_usage(msgspec.json.decode(response)))
-        self._latest_usage = usages[0] | usages[1]
-        self._usage_samples.append((time.time(), usages[0]))
-        self._bump_revision()
+        async def read(resource: str) -> dict[str, tuple[float, float]]:
+            response = await api.raw("GET", f"{_METRICS}/{resource}", timeout=SAMPLE_SECONDS)
+            return rows.parse_usage(msgspec.json.decode(response))
+
+        try:
+            nodes, pods = await read("nodes"), await read("pods")
+        except api_errors.StatusError as error:
+            is_installed = self._installation and self._installation[0].settings.metrics_server
+            if error.code != HTTPStatus.NOT_FOUND or is_installed or self._usage_samples:
+                raise
+            self._has_metrics = False  # A cluster need not have this API.
+            return
+        self._has_metrics, self._latest_usage = True, nodes | pods
+        if nodes:
+            self._usage_samples.append((time.time(), nodes))
 
     async def _explain_pending_pods(self, filters: node_fit.PendingReasonsClient) -> None:
-        reasons = await filters.explain(self._listers["pods"]())
-        if reasons != self._pending_pod_reasons:
-            self._pending_pod_reasons = reasons
-            self._bump_revision()
+        while True:
+            reasons = await filters.explain(self._listers["pods"]())
+            if reasons != self._pending_pod_reasons:
+                self._pending_pod_reasons = reasons
+                self._bump_revision()
+            await waiting.sleep(HEALTH_POLL_SECONDS)
 
-    async def _poll_machines(self) -> None:
+    async def _read_inventory(self) -> None:
+        if self._installation and self._reload_inventory:
+            async with self._inventory_lock:
+                self._installation = await asyncio.to_thread(self._reload_inventory), self._installation[1]
+
+    async def _check_machines(self) -> None:
         """Run the checks of `kubeforge status`, which ask all machines over SSH."""
-        if self._installation is None:
-            return
-        try:
-            self._status = await asyncio.to_thread(
-                cluster_status.collect_status,
-                *self._installation,
-                rows.to_datetime(time.time()),
-                lists_pods=False,
-            )
-        except errors.KubeforgeError:
-            return
-        statuses = self._status.machines
-        self._machine_rows = {
-            name: {
-                "problem": reported_status.problem,
-                "down": reported_status.down,
-                "count": reported_status.count,
-                "release": reported_status.release,
-            }
-            for name, reported_status in statuses.items()
-        }
-        self._certificate_rows = [
-            {
-                "what": expiry.what,
-                "ends": expiry.when.timestamp(),
-                "renewed": expiry.renewed,
-                "authority": expiry.authority,
-            }
-            for reported_status in statuses.values()
-            for expiry in reported_status.endings
-        ]
-        self._bump_revision()
+        assert self._installation
+        self._status = await asyncio.to_thread(
+            cluster_status.collect_status,
+            *self._installation,
+            rows.to_datetime(time.time()),
+            lists_pods=False,
+        )
 
     # -- comparing, on request
 
     def start_plan(self) -> None:
         """Start computing what `kubeforge up` would change, without changing anything."""
-        if self.plan_status.running:
-            return
-        self.plan_status = Comparison(running=True, step="begins")
-        self._bump_revision()
-        task = asyncio.create_task(self._run_plan())
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
-
-    async def _run_plan(self) -> None:
         if self._installation is None:
-            self._set_plan_status(Comparison(time=time.time(), error="This cluster has no inventory."))
-            return
-        inventory, state = self._installation
-        loop = asyncio.get_running_loop()
-
-        def report_progress(machine: str, step: str) -> None:
-            text = f"{machine}: {step}" if machine else step
-            loop.call_soon_threadsafe(self._set_plan_status, Comparison(running=True, step=text))
-
-        try:
-            result = await asyncio.to_thread(
-                plan.run, inventory, state, rows.to_datetime(time.time()), report_progress
+            self._set_comparison(
+                comparison.Comparison(time=time.time(), error="This cluster has no inventory.")
             )
-        except errors.KubeforgeError as error:
-            self._set_plan_status(Comparison(time=time.time(), error=error.message))
-            return
-        plans = [*result.plan.machines, ("", result.plan.cluster)]
-        items = tuple(
-            {"machine": name, "kind": item.kind, "text": item.text, "diff": item.diff}
-            for name, changes in plans
-            for item in changes
-        )
-        self._set_plan_status(Comparison(time=time.time(), items=items))
+        elif not self._comparison.running:
+            self._set_comparison(comparison.Comparison(running=True, step="starting"))
+            self._comparison_task = asyncio.create_task(self._compare())
 
-    def _set_plan_status(self, comparison: Comparison) -> None:
-        self.plan_status = comparison
+    async def _compare(self) -> None:
+        with self._sources["inventory"].reading():
+            await self._read_inventory()
+        assert self._installation
+        async with self._inventory_lock:
+            await comparison.run(*self._installation, self._set_comparison)
+
+    def _set_comparison(self, progress: comparison.Comparison) -> None:
+        self._comparison = progress
         self._bump_revision()
 
     # -- data for the page
 
-    def snapshot_json(self) -> bytes:
-        """Return everything except the usage history as JSON.
+    def _gaps(self, now: float) -> list[sources.Gap]:
+        return sources.merge(
+            source.gap(now, None if name in ("machines", "inventory") else self._api_health)
+            for name, source in self._sources.items()
+        )
 
-        It is cached for each revision, but for at most 30 seconds, because some values depend on age.
-        """
-        key = (self.revision, int(time.time() // 30))
-        if self._cached_key != key:
+    def current_revision(self) -> int:
+        """Return a number that increases whenever the snapshot may have changed."""
+        now = time.time()
+        if (state := (self._gaps(now), now // _SNAPSHOT_SECONDS)) != self._seen_state:
+            self._seen_state = state
+            self._bump_revision()
+        return self._revision
+
+    def snapshot_json(self) -> bytes:
+        """Return everything except the Events and the usage history."""
+        if self._cached_revision != (revision := self.current_revision()):
             snapshot = vault_values.hide_in_data(msgspec.to_builtins(self._build_snapshot(time.time())))
-            document = msgspec.json.encode(snapshot).decode()
-            self._cached_key, self._cached_snapshot = key, terminal.escape_json_values(document).encode()
+            self._cached_revision, self._cached_snapshot = revision, _encode(snapshot)
         return self._cached_snapshot
 
     def _build_snapshot(self, now: float) -> dict[str, Any]:
-        pods = [
-            rows.pod_row(
-                pod_object,
-                self._latest_usage.get(f"{pod_object['metadata']['namespace']}/{name_of(pod_object)}"),
-                now,
-            )
-            for pod_object in self._listers.get("pods", list)()
-        ]
-        pods_by_node: dict[str, list[rows.Row]] = {}
-        for pod in pods:
-            pods_by_node.setdefault(pod["node"], []).append(pod)
-        node_objects = sorted(
-            self._listers.get("nodes", list)(),
-            key=lambda node_object: rows.natural_sort_key(name_of(node_object)),
-        )
-        nodes = [
-            rows.node_row(
-                node_object,
-                pods_by_node.get(name_of(node_object), ()),
-                self._latest_usage.get(name_of(node_object)),
-            )
-            for node_object in node_objects
-        ]
-        names = [node["name"] for node in nodes]
-        differences: list[str] = []
-        schedule = ""
-        if self._installation:
-            inventory, state = self._installation
-            schedule = inventory.settings.backup.schedule
-            if self._informers_synced:
-                differences += removal_plan.membership_differences(inventory, members.read(state), names)
-        backup = self._backup_row
-        if self._status:
-            report = self._status.backups
-            backup = (
-                backup | {"known": True, "problems": report.problems} | msgspec.to_builtins(report.last or {})
-            )
-            backup["proofs"] = msgspec.to_builtins(report.proofs)
-            if self._status.inventory.settings.backup.volumes:
-                backup["volumes"] = msgspec.to_builtins(self._status.volumes)
-        objects = msgspec.structs.replace(
-            self._related_objects, nodes=node_objects, pods=self._listers.get("pods", list)()
-        )
-        problems = diagnosis.find_problems(objects, rows.to_datetime(now), self._status)
-        certificates = [*self._certificate_rows, *self._user_credentials]
+        gaps = self._gaps(now)
+        outdated = {name: gap for gap in gaps for name in gap.sources}
+        usage = {} if "metrics" in outdated else self._latest_usage
+        # A pod that was last seen starting must not be reported as stuck.
+        seen_at = outdated["pods"].since if "pods" in outdated else now
+        node_objects = sorted(self._listers["nodes"](), key=lambda node: rows.natural_sort_key(name_of(node)))
+        pod_objects = sorted(self._listers["pods"](), key=key_of)
+        objects = msgspec.structs.replace(self._related_objects, nodes=node_objects, pods=pod_objects)
+        problems = diagnosis.find_problems(objects, rows.to_datetime(seen_at), self._status)
+        nodes, pods = rows.node_and_pod_rows(node_objects, pod_objects, usage, problems, seen_at)
         return {
-            "revision": self.revision,
+            "revision": self._revision,
             "now": now,
             "name": self.name,
-            "has_inventory": self._installation is not None,
             "api": self._api_url,
-            "problem": self._api_error,
-            "loaded": self._informers_synced,
+            "has_inventory": self._installation is not None,
+            "has_metrics": self._has_metrics,
+            "gaps": gaps,
+            "problems": problems,
             "nodes": nodes,
-            "machines": self._machine_rows,
-            "pods": sorted(pods, key=lambda row: (row["namespace"], row["name"])),
-            "reasons": self._pending_pod_reasons,
-            "events": rows.recent_event_rows(self._listers.get("events", list)()),
+            "pods": pods,
+            "reasons": messages.Reasons()
+            if outdated.keys() & {"nodes", "pods"}
+            else self._pending_pod_reasons,
+            "comparison": self._comparison,
+        } | self._installation_data([node["name"] for node in nodes])
+
+    def _installation_data(self, node_names: list[str]) -> dict[str, Any]:
+        if self._installation is None:
+            return {"machines": {}, "certificates": [], "backup": {}, "differences": []}
+        (inventory, state), status = self._installation, self._status
+        differences: list[str] = []
+        if self._sources["nodes"].read_at:
+            differences += removal_plan.membership_differences(inventory, members.read(state), node_names)
+        machines = status.machines if status else {}
+        certificates = [*rows.certificate_rows(machines.values()), *self._user_credentials]
+        return {
+            "machines": {name: rows.machine_row(machine) for name, machine in machines.items()},
+            "machines_checked": self._sources["machines"].read_at,
             "certificates": sorted(certificates, key=lambda row: float(row["ends"])),
-            "backup": backup | {"schedule": schedule},
+            "backup": rows.backup_row(inventory, status, self._manual_backup),
             "differences": differences,
-            "comparison": self.plan_status,
-            "attention": list(map(rows.problem_row, problems)),
         }
+
+    def events_json(self, query: events.Query) -> bytes:
+        if self._event_rows is None:
+            self._event_rows = events.to_rows(self._listers["events"]())
+        return _encode(events.select(self._event_rows, query))
 
     def load(self, after: float) -> bytes:
         """Return the samples after a time, each with its time and the CPU and memory by node."""
         return msgspec.json.encode([sample for sample in self._usage_samples if sample[0] > after])
+
+
+async def _check_health(api: rest.Client) -> None:
+    try:
+        await api.raw("GET", "/readyz", timeout=HEALTH_POLL_SECONDS)
+    except api_errors.StatusError as error:
+        if error.code != HTTPStatus.FORBIDDEN:  # Such a user may still read everything else.
+            raise
+
+
+def _encode(document: object) -> bytes:
+    return terminal.escape_json_values(msgspec.json.encode(document).decode()).encode()
 
 
 @contextlib.asynccontextmanager

@@ -1,25 +1,29 @@
 """Converts API objects to dashboard rows. No I/O.
 
 A row's `tone` is its health: ok, busy, warn, bad or done.
-
-Source: kubernetes pkg/printers/internalversion (a pod's status in one word).
 """
 
 import datetime
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
-from control_plane.api import quantity
-from control_plane.api.meta import Object, labels_of, name_of
+import msgspec
+
+from control_plane.api import pod_summary, quantity
+from control_plane.api.meta import Object, is_condition_true, key_of, labels_of, name_of
+from control_plane.lib.datastore_files import record
+from kubeforge.inventory import model
+from kubeforge.status import machine_status, observation
 from kubeforge.status.problems import Problem, Severity
 
 type Row = dict[str, Any]
-_TRANSITIONAL_STATES = ("ContainerCreating", "PodInitializing", "Pending", "Terminating")
+_TRANSITIONAL_STATE = re.compile(
+    r"Pending|SchedulingGated|(Init:)?ContainerCreating|Init:[0-9]+/[0-9]+|PodInitializing|Terminating"
+)
 _ROLE = "node-role.kubernetes.io/"
-_STARTUP_GRACE_SECONDS = 30.0
-"""Seconds that a pod may wait before it is flagged."""
-MAX_EVENTS = 500
+_GRACE_SECONDS = 30.0
+"""Seconds that a pod may take to start, or to stop after its grace period, before it is flagged."""
 _MAX_AMOUNT = 2**63 - 1
 """The API accepts quantities that no float can hold."""
 
@@ -89,34 +93,32 @@ def pod_requests(pod: Object) -> tuple[float, float]:
     return cpu, memory
 
 
-def _pod_status(pod: Object) -> tuple[str, str]:
-    """Return a pod's one-word status and the runtime's message."""
-    status = pod.get("status") or {}
-    if "deletionTimestamp" in pod["metadata"]:
-        return "Terminating", ""
-    statuses = [*(status.get("initContainerStatuses") or ()), *(status.get("containerStatuses") or ())]
-    for container_status in statuses:
-        state = container_status.get("state") or {}
-        waiting_state, terminated_state = state.get("waiting") or {}, state.get("terminated") or {}
-        if waiting_state.get("reason") not in (None, "ContainerCreating", "PodInitializing"):
-            return waiting_state["reason"], waiting_state.get("message", "")
-        if terminated_state and terminated_state.get("exitCode") and status.get("phase") != "Succeeded":
-            return terminated_state.get("reason") or "Error", terminated_state.get(
-                "message"
-            ) or f"exit code {terminated_state['exitCode']}"
-    if status.get("reason"):
-        return status["reason"], status.get("message", "")
-    phase = status.get("phase", "Pending")
-    if phase == "Pending" and pod["spec"].get("nodeName"):
-        return next(
-            (
-                reason
-                for status in statuses
-                if (reason := ((status.get("state") or {}).get("waiting") or {}).get("reason"))
-            ),
-            "ContainerCreating",
-        ), ""
-    return ("Completed" if phase == "Succeeded" else phase), ""
+def _status_message(pod: Object) -> str:
+    """Return what the scheduler, the runtime or the kubelet says about a pod's status."""
+    status, scheduled = pod.get("status") or {}, _find_condition(pod, "PodScheduled")
+    if scheduled.get("status") == "False":
+        return scheduled.get("message", "")
+    for container in (*(status.get("initContainerStatuses") or ()), *(status.get("containerStatuses") or ())):
+        state = container.get("state") or {}
+        terminated = state.get("terminated") or {}
+        failure = terminated if terminated.get("exitCode") else {}
+        if message := (state.get("waiting") or failure).get("message"):
+            return str(message)
+    return str(status.get("message", ""))
+
+
+def _pod_tone(pod: Object, summary: pod_summary.PodSummary, now: float) -> str:
+    metadata, phase = pod["metadata"], (pod.get("status") or {}).get("phase")
+    if phase in ("Succeeded", "Failed"):
+        return "done" if phase == "Succeeded" else "bad"
+    if summary.status in ("Running", "NotReady", "Completed"):
+        # A readiness gate or a lost node makes a pod unready while its containers are ready.
+        is_ready = summary.ready == summary.total and _find_condition(pod, "Ready").get("status") != "False"
+        return "ok" if is_ready else "warn"
+    if not _TRANSITIONAL_STATE.fullmatch(summary.status or "Pending"):
+        return "bad"
+    since = to_unix_time(metadata.get("deletionTimestamp") or metadata.get("creationTimestamp"))
+    return "busy" if now - since < _GRACE_SECONDS else "warn"
 
 
 def _last_exit(pod: Object) -> tuple[str, str]:
@@ -139,46 +141,30 @@ def _last_exit(pod: Object) -> tuple[str, str]:
 
 
 def pod_row(obj: Object, usage: tuple[float, float] | None, now: float) -> Row:
-    metadata, status = obj["metadata"], obj.get("status") or {}
-    status_text, reason = _pod_status(obj)
-    statuses = status.get("containerStatuses") or ()
-    ready_count = sum(bool(status.get("ready")) for status in statuses)
-    count = len(obj["spec"].get("containers") or ())
-    created_at = to_unix_time(metadata.get("creationTimestamp"))
-    if status_text == "Completed":
-        severity = "done"
-    elif status_text == "Running":
-        severity = "ok" if ready_count == count else "warn"
-    else:
-        severity = (
-            "busy"
-            if status_text in _TRANSITIONAL_STATES and now - created_at < _STARTUP_GRACE_SECONDS
-            else "warn"
-        )
-        severity = severity if status_text in _TRANSITIONAL_STATES else "bad"
-    condition = _find_condition(obj, "PodScheduled")
-    if condition.get("status") == "False":
-        reason = condition.get("message", "")
+    metadata, summary = obj["metadata"], pod_summary.summarize(obj)
     exit_reason, exit_text = _last_exit(obj)
-    if exit_text and (exit_reason == "OOMKilled" or status_text != exit_reason):
-        reason = "; ".join(filter(None, (exit_text, reason)))
     cpu, memory = pod_requests(obj)
     return {
         "uid": metadata["uid"],
         "namespace": metadata["namespace"],
         "name": metadata["name"],
         "node": obj["spec"].get("nodeName", ""),
-        "state": status_text,
-        "tone": severity,
-        "why": reason,
-        "cause": exit_reason if exit_reason not in ("Error", status_text) else "",
-        "ready": f"{ready_count}/{count}",
-        "restarts": sum(int(status.get("restartCount") or 0) for status in statuses),
-        "created": created_at,
+        "state": summary.status,
+        "tone": _pod_tone(obj, summary, now),
+        "why": "; ".join(filter(None, (exit_text, _status_message(obj)))),
+        "cause": exit_reason if exit_reason not in ("Error", summary.status.removeprefix("Init:")) else "",
+        "ready": f"{summary.ready}/{summary.total}",
+        "restarts": summary.restarts,
+        "restarted": to_unix_time(summary.last_restart),
+        "created": to_unix_time(metadata.get("creationTimestamp")),
         "finished": (obj.get("status") or {}).get("phase") in ("Succeeded", "Failed"),
         "asks": [cpu, memory],
         "uses": list(usage) if usage else None,
-        "images": [str(container.get("image")) for container in obj["spec"].get("containers") or ()],
+        "images": [
+            str(container.get("image"))
+            for field in ("containers", "initContainers")
+            for container in obj["spec"].get(field) or ()
+        ],
     }
 
 
@@ -228,41 +214,58 @@ def node_row(obj: Object, pods: Sequence[Row], usage: tuple[float, float] | None
     }
 
 
-def problem_row(problem: Problem) -> Row:
-    return {
-        "tone": "bad" if problem.severity is Severity.ERROR else "warn",
-        "text": problem.cause,
-        "affects": problem.shown_affects,
-        "remedy": problem.remedy,
-        "page": problem.topic,
-    }
+def node_and_pod_rows(
+    nodes: Sequence[Object],
+    pods: Sequence[Object],
+    usage: Mapping[str, tuple[float, float]],
+    problems: Iterable[Problem],
+    now: float,
+) -> tuple[list[Row], list[Row]]:
+    """A pod that one of the `problems` affects never looks healthy, not even between two crashes."""
+    affected = {label for item in problems if item.severity is not Severity.NOTICE for label in item.affects}
+    lost_nodes = {name_of(node) for node in nodes if not is_condition_true(node, "Ready")}
+    pod_rows = []
+    pods_by_node: dict[str, list[Row]] = {}
+    for pod in pods:
+        row = pod_row(pod, usage.get(str(key_of(pod))), now)
+        row["node_lost"] = row["node"] in lost_nodes and not row["finished"]
+        if row["tone"] != "bad" and (row["node_lost"] or f"pod {key_of(pod)}" in affected):
+            row["tone"] = "warn"
+        pod_rows.append(row)
+        pods_by_node.setdefault(row["node"], []).append(row)
+    node_rows = [
+        node_row(node, pods_by_node.get(name_of(node), ()), usage.get(name_of(node))) for node in nodes
+    ]
+    return node_rows, pod_rows
 
 
-def event_row(obj: Object) -> Row:
-    involved_object = obj.get("regarding") or obj.get("involvedObject") or {}
-    series = obj.get("series") or {}
-    last_seen = (
-        series.get("lastObservedTime")
-        or obj.get("deprecatedLastTimestamp")
-        or obj.get("lastTimestamp")
-        or obj.get("eventTime")
-        or obj["metadata"].get("creationTimestamp")
-    )
-    return {
-        "time": to_unix_time(last_seen),
-        "type": obj.get("type", "Normal"),
-        "reason": obj.get("reason", ""),
-        "kind": involved_object.get("kind", ""),
-        "namespace": involved_object.get("namespace", ""),
-        "name": involved_object.get("name", ""),
-        "text": obj.get("note") or obj.get("message") or "",
-        "count": series.get("count") or obj.get("deprecatedCount") or obj.get("count") or 1,
-    }
+def machine_row(machine: machine_status.MachineStatus) -> Row:
+    return {field: getattr(machine, field) for field in ("problem", "down", "count", "release")}
 
 
-def recent_event_rows(objects: Iterable[Object]) -> list[Row]:
-    """Return the rows of the most recent events, newest first."""
-    return sorted(map(event_row, objects), key=lambda row: float(row["time"]), reverse=True)[:MAX_EVENTS]
+def certificate_rows(machines: Iterable[machine_status.MachineStatus]) -> Iterator[Row]:
+    for machine in machines:
+        for expiry in machine.endings:
+            yield {
+                "what": expiry.what,
+                "ends": expiry.when.timestamp(),
+                "renewed": expiry.renewed,
+                "authority": expiry.authority,
+            }
+
+
+def backup_row(
+    inventory: model.Inventory, status: observation.Status | None, manual: record.Record | None
+) -> Row:
+    """`manual` is the last manual backup, which is shown if there is no scheduled one."""
+    row: Row = {"schedule": inventory.settings.backup.schedule} | msgspec.to_builtins(manual or {})
+    if status:
+        report = status.backups
+        row |= msgspec.to_builtins(report.last or {})
+        row |= {"problems": report.problems, "warnings": report.warnings, "proofs": report.proofs}
+        if inventory.settings.backup.volumes:
+            row["volumes"] = status.volumes
+    return row
 
 
 def parse_usage(response: Mapping[str, Any]) -> dict[str, tuple[float, float]]:

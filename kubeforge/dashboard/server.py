@@ -5,20 +5,33 @@ JSON and rendered as text.
 """
 
 import hmac
+import math
 import secrets
 from importlib import resources
+from pathlib import PurePath
 
 from control_plane.lib.http import server as http
-from kubeforge.dashboard import cluster
+from kubeforge.dashboard import cluster, events
 
 HOST = "127.0.0.1"
 _CONTENT_TYPES = {
-    "index.html": "text/html; charset=utf-8",
-    "page.css": "text/css; charset=utf-8",
-    "page.js": "text/javascript; charset=utf-8",
-    "plots.js": "text/javascript; charset=utf-8",
-    "icon.svg": "image/svg+xml",
+    ".html": "text/html; charset=utf-8",
+    ".css": "text/css; charset=utf-8",
+    ".js": "text/javascript; charset=utf-8",
+    ".svg": "image/svg+xml",
 }
+_JSON = "application/json"
+_WRONG_TOKEN = """\
+This is the KubeForge dashboard, but the URL lacks its secret token.
+
+Open the whole URL that `kubeforge dashboard` printed when it started. Each start has a new token.
+"""
+_WRONG_HOST = """\
+This is the KubeForge dashboard, but it responds only at {hosts}.
+
+Open the URL that `kubeforge dashboard` printed. Through SSH, use the same port on both sides:
+ssh -L {port}:127.0.0.1:{port}
+"""
 _HEADERS = (
     ("Cache-Control", "no-store"),
     (
@@ -39,54 +52,71 @@ class Dashboard:
         self.url_token = token or secrets.token_urlsafe(24)
         self._cluster_view = cluster_view
         self._server = http.Server(self.handle_request)
-        self._allowed_hosts: tuple[str, ...] = ()
+        self._port = 0
         self._static_files = {
-            name: resources.files("kubeforge.dashboard").joinpath("page", name).read_bytes()
-            for name in _CONTENT_TYPES
+            file.name: (file.read_bytes(), content_type)
+            for file in resources.files("kubeforge.dashboard").joinpath("page").iterdir()
+            if (content_type := _CONTENT_TYPES.get(PurePath(file.name).suffix))
         }
 
     async def start(self, port: int) -> str:
         """Listen and return the URL. Raises: OSError."""
-        port = await self._server.start(HOST, port, None)
-        self._allowed_hosts = (f"{HOST}:{port}", f"localhost:{port}")
-        return f"http://{HOST}:{port}/{self.url_token}/"
+        self._port = await self._server.start(HOST, port, None)
+        return f"http://{HOST}:{self._port}/{self.url_token}/"
 
     async def stop(self) -> None:
         await self._server.stop()
 
     async def handle_request(self, request: http.Request) -> http.Response:
         """Handle a request. Unknown Host headers are rejected to prevent DNS rebinding."""
-        _, token, name = (*request.path.split("/", 2), "", "")[:3]
-        is_valid_token = hmac.compare_digest(token.encode(), self.url_token.encode())
-        if request.headers.get("Host") not in self._allowed_hosts or not is_valid_token:
-            return http.Response(b"There is nothing here.\n", 404, headers=_HEADERS)
+        hosts = (f"{HOST}:{self._port}", f"localhost:{self._port}")
+        if request.headers.get("Host") not in hosts:
+            return _not_found(_WRONG_HOST.format(hosts=" and ".join(hosts), port=self._port))
+        token, slash, name = request.path.removeprefix("/").partition("/")
+        if not hmac.compare_digest(token.encode(), self.url_token.encode()):
+            return _not_found(_WRONG_TOKEN)
         if request.method == "POST" and name == "compare":
             self._cluster_view.start_plan()
             return http.Response(b"", 202, headers=_HEADERS)
         if request.method != "GET":
             return http.Response(b"The page only reads.\n", 405, headers=(*_HEADERS, ("Allow", "GET")))
+        if not slash:  # The page's links are relative.
+            return http.Response(b"", 307, headers=(*_HEADERS, ("Location", f"/{self.url_token}/")))
+        return self._serve(name or "index.html", {key: values[0] for key, values in request.query.items()})
+
+    def _serve(self, name: str, query: dict[str, str]) -> http.Response:
+        view, content_type = self._cluster_view, _JSON
         if name == "data":
-            return self._serve_snapshot(request)
-        if name == "load":
-            return http.Response(
-                self._cluster_view.load(_query_number(request, "after")), 200, _JSON, _HEADERS
+            if _number(query, "have") == view.current_revision():
+                return http.Response(b"", 204, headers=_HEADERS)
+            body = view.snapshot_json()
+        elif name == "load":
+            body = view.load(_number(query, "after"))
+        elif name == "events":
+            body = view.events_json(
+                events.Query(
+                    filter=query.get("filter", ""),
+                    namespace=query.get("namespace", ""),
+                    pod=query.get("pod", ""),
+                    warnings=bool(query.get("warnings")),
+                    limit=int(_number(query, "limit")),
+                )
             )
-        name = name or "index.html"
-        if name not in _CONTENT_TYPES:
-            return http.Response(b"There is nothing here.\n", 404, headers=_HEADERS)
-        return http.Response(self._static_files[name], 200, _CONTENT_TYPES[name], _HEADERS)
-
-    def _serve_snapshot(self, request: http.Request) -> http.Response:
-        if _query_number(request, "have") == self._cluster_view.revision:
-            return http.Response(b"", 204, headers=_HEADERS)
-        return http.Response(self._cluster_view.snapshot_json(), 200, _JSON, _HEADERS)
+        elif name in self._static_files:
+            body, content_type = self._static_files[name]
+        else:
+            return _not_found(f"The dashboard has no such page. It starts at /{self.url_token}/\n")
+        return http.Response(body, 200, content_type, _HEADERS)
 
 
-_JSON = "application/json"
+def _not_found(text: str) -> http.Response:
+    return http.Response(text.encode(), 404, headers=_HEADERS)
 
 
-def _query_number(request: http.Request, name: str) -> float:
+def _number(query: dict[str, str], name: str) -> float:
+    """Return a parameter as a number, or 0 if it is missing or invalid."""
     try:
-        return float(request.query.get(name, ["0"])[0])
+        number = float(query.get(name, 0))
     except ValueError:
         return 0.0
+    return number if 0 < number < math.inf else 0.0

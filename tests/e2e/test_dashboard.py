@@ -23,7 +23,7 @@ def test_dashboard_shows_machines_load_certificates_and_pending_reasons(
 
             dashboard_data = eventually(
                 lambda: fetch_json("data"),
-                lambda data: data["machines"] and data["reasons"]["nodes"],
+                lambda data: not data["gaps"] and data["reasons"]["nodes"],
                 seconds=120,
                 what="machines and reasons",
             )
@@ -35,9 +35,7 @@ def test_dashboard_shows_machines_load_certificates_and_pending_reasons(
     assert {
         name: machine["problem"] for name, machine in dashboard_data["machines"].items()
     } == dict.fromkeys(cluster.addresses, "")
-    assert (
-        dashboard_data["certificates"] and not dashboard_data["differences"] and not dashboard_data["problem"]
-    )
+    assert dashboard_data["certificates"] and not dashboard_data["differences"]
     reasons = dashboard_data["reasons"]["nodes"][
         cluster.get("pod", "large", namespace=namespace)["metadata"]["uid"]
     ]

@@ -62,13 +62,7 @@ class Browser:
         targets = self.send_command("Target.getTargets")["targetInfos"]
         (target,) = [target["targetId"] for target in targets if target["type"] == "page"]
         self._session = self.send_command("Target.attachToTarget", targetId=target, flatten=True)["sessionId"]
-        self.send_command(
-            "Emulation.setDeviceMetricsOverride",
-            width=width,
-            height=height,
-            deviceScaleFactor=1,
-            mobile=False,
-        )
+        self.resize(width, height)
         scheme = {"name": "prefers-color-scheme", "value": "dark" if dark else "light"}
         self.send_command("Emulation.setEmulatedMedia", features=[scheme])
 
@@ -97,6 +91,10 @@ class Browser:
         message, _, self._buffer = self._buffer.partition(b"\0")
         return dict(json.loads(message))
 
+    def resize(self, width: int, height: int = 900) -> None:
+        metrics = {"width": width, "height": height, "deviceScaleFactor": 1, "mobile": False}
+        self.send_command("Emulation.setDeviceMetricsOverride", **metrics)
+
     def open(self, url: str) -> None:
         self.send_command("Page.navigate", url=url)
 
@@ -115,6 +113,27 @@ class Browser:
             assert time.monotonic() < end, f"never true: {expression}"
             time.sleep(0.05)
         return value
+
+    def text(self, selector: str = "body") -> str:
+        """Returns the visible text of all matching elements."""
+        return self.run(f"[...document.querySelectorAll({selector!r})].map(e => e.innerText).join('\\n')")
+
+    def wait_for_text(self, selector: str, *expected: str) -> str:
+        """Waits until the elements show every expected text, and returns their text."""
+        end = time.monotonic() + _SECONDS
+        while True:
+            text = self.text(selector)
+            if all(part in text for part in expected):
+                return text
+            assert time.monotonic() < end, f"{selector} never showed {expected}:\n{self.text()[:3000]}"
+            time.sleep(0.1)
+
+    def activate(self, selector: str, text: str = "") -> None:
+        """Focuses the first matching element that has this text, and presses Enter."""
+        element = f"[...document.querySelectorAll({selector!r})].find(e => e.innerText.includes({text!r}))"
+        self.wait(f"Boolean({element})")
+        self.run(f"{element}.focus()")
+        self.press_key("Enter")
 
     def press_key(self, key: str) -> None:
         codes = {"Tab": 9, "Enter": 13, "Escape": 27}

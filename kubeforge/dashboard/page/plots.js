@@ -1,7 +1,10 @@
-"use strict";
-// Plots are SVG that is made here, node by node: whatever they show is text to the browser.
+// Charts, built as SVG elements.
+
+import { clock } from "./format.js";
 
 const SVG = "http://www.w3.org/2000/svg";
+// Samples come every 15 seconds. A longer pause than this is drawn as a gap, not as a line.
+const GAP_SECONDS = 50;
 
 function svg(tag, attributes = {}, ...children) {
   const made = document.createElementNS(SVG, tag);
@@ -10,8 +13,20 @@ function svg(tag, attributes = {}, ...children) {
   return made;
 }
 
-function clock(seconds) {
-  return new Date(seconds * 1000).toLocaleTimeString([], { hour: "2-digit", minute: "2-digit" });
+// The area and the line of each unbroken run of points. `x` and `y` convert times and values.
+function curves(points, x, y) {
+  const runs = [];
+  points.forEach((point, index) => {
+    if (index && point[0] - points[index - 1][0] <= GAP_SECONDS) runs.at(-1).push(point);
+    else runs.push([point]);
+  });
+  return runs.flatMap((run) => {
+    const path = `M${run.map(([time, value]) => `${x(time).toFixed(1)} ${y(value).toFixed(1)}`).join("L")}`;
+    return [
+      svg("path", { class: "area", d: `${path}V${y(0)}H${x(run[0][0]).toFixed(1)}Z` }),
+      svg("path", { class: "line", d: path, "vector-effect": "non-scaling-stroke" }),
+    ];
+  });
 }
 
 // A round number at or above `value` that divides well.
@@ -23,8 +38,8 @@ function ceiling(value) {
 
 // One curve over time. `points` are [seconds, value]; `top` is the most there can be, `show` makes texts
 // of values, which are round in `unit`.
-function plot(points, { top, kind, show, unit = 1, height = 170, label }) {
-  const width = 640, left = 52, bottom = 20, above = 8;
+export function plot(points, { top, kind, show, unit, width, label }) {
+  const height = 170, left = 62, bottom = 20, above = 8;
   const view = svg("svg", { class: `plot ${kind}`, viewBox: `0 0 ${width} ${height}`, role: "img", "aria-label": label });
   if (points.length < 2) {
     const wait = svg("text", { x: width / 2, y: height / 2, "text-anchor": "middle" });
@@ -46,11 +61,7 @@ function plot(points, { top, kind, show, unit = 1, height = 170, label }) {
     text.textContent = clock(time);
     view.append(text);
   }
-  const path = points.map(([time, value], at) => `${at ? "L" : "M"}${x(time).toFixed(1)} ${y(value).toFixed(1)}`).join("");
-  view.append(
-    svg("path", { class: "area", d: `${path}L${x(last).toFixed(1)} ${y(0)}L${left} ${y(0)}Z` }),
-    svg("path", { class: "line", d: path }),
-  );
+  view.append(...curves(points, x, y));
   const rule = svg("line", { class: "now", y1: above, y2: height - bottom });
   const dot = svg("circle", { class: "dot", r: 4 });
   const read = svg("text", { class: "read", y: above + 3 });
@@ -74,24 +85,20 @@ function plot(points, { top, kind, show, unit = 1, height = 170, label }) {
   return view;
 }
 
-// The last hour in a word: a line without axes.
-function sparkline(points, { top, kind, label, height = 40 }) {
+// A small chart without axes.
+export function sparkline(points, { kind, label, height = 40 }) {
   const width = 240;
   const view = svg("svg", { class: `plot ${kind}`, viewBox: `0 0 ${width} ${height}`, height, preserveAspectRatio: "none", role: "img", "aria-label": label });
   if (points.length < 2) return view;
   const first = points[0][0], last = points[points.length - 1][0];
-  const place = ([time, value]) =>
-    `${(((time - first) / (last - first)) * width).toFixed(1)} ${(height - 2 - Math.min(value / top, 1) * (height - 4)).toFixed(1)}`;
-  const path = `M${points.map(place).join("L")}`;
-  view.append(
-    svg("path", { class: "area", d: `${path}L${width} ${height}L0 ${height}Z` }),
-    svg("path", { class: "line", d: path, "vector-effect": "non-scaling-stroke" }),
-  );
+  const top = Math.max(...points.map(([, value]) => value), 1e-9) * 1.25;
+  const x = (time) => ((time - first) / (last - first)) * width;
+  view.append(...curves(points, x, (value) => height - 2 - (value / top) * (height - 4)));
   return view;
 }
 
 // What a node has of something, what others have asked for, and what the pod asks on top: red where it does not fit.
-function fit(has, asked, wants) {
+export function fit(has, asked, wants) {
   const view = svg("svg", { viewBox: "0 0 200 14", preserveAspectRatio: "none", "aria-hidden": "true" });
   const scale = 200 / Math.max(has, asked + wants, 1e-9);
   const part = (from, to, fill, opacity = 1) => {

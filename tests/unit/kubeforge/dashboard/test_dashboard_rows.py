@@ -4,7 +4,8 @@ from typing import Any
 
 import pytest
 
-from kubeforge.dashboard import rows
+from kubeforge import vault_values
+from kubeforge.dashboard import events, rows
 
 NOW = rows.to_unix_time("2026-12-21T08:00:00Z")
 
@@ -21,6 +22,7 @@ def pod(status: dict[str, Any], *, age: int = 600, **spec: Any) -> rows.Row:
 
 
 def container(ready: bool = False, **state: Any) -> dict[str, Any]:
+    state = state or {"running": {}}
     return {"containerStatuses": [{"name": "c", "ready": ready, "restartCount": 2, "state": state}]}
 
 
@@ -35,7 +37,13 @@ def container(ready: bool = False, **state: Any) -> dict[str, Any]:
         ),
         pytest.param({"phase": "Pending"}, {}, "Pending", "warn", id="no-node"),
         pytest.param({"phase": "Pending"}, {"age": 5}, "Pending", "busy", id="young"),
-        pytest.param({"phase": "Succeeded"}, {"nodeName": "w1"}, "Completed", "done", id="completed"),
+        pytest.param(
+            {"phase": "Succeeded", **container(terminated={"reason": "Completed"})},
+            {"nodeName": "w1"},
+            "Completed",
+            "done",
+            id="completed",
+        ),
         pytest.param(
             {"phase": "Running", **container(waiting={"reason": "CrashLoopBackOff"})},
             {"nodeName": "w1"},
@@ -56,6 +64,24 @@ def container(ready: bool = False, **state: Any) -> dict[str, Any]:
             "ContainerCreating",
             "busy",
             id="starts",
+        ),
+        pytest.param(
+            {
+                "phase": "Running",
+                "conditions": [{"type": "Ready", "status": "False"}],
+                **container(ready=True),
+            },
+            {"nodeName": "w1"},
+            "Running",
+            "warn",
+            id="readiness-gate",
+        ),
+        pytest.param(
+            {"phase": "Pending", "initContainerStatuses": [{"name": "i", "state": {"running": {}}}]},
+            {"nodeName": "w1", "age": 5, "initContainers": [{"name": "i"}]},
+            "Init:0/1",
+            "busy",
+            id="initializes",
         ),
     ],
 )
@@ -108,7 +134,7 @@ def test_events_of_both_api_styles_are_sorted_newest_first() -> None:
         "note": "new",
         "type": "Warning",
     }
-    first, second = rows.recent_event_rows([old, new])
+    first, second = events.to_rows([old, new])
     assert (first["text"], first["count"], first["name"]) == ("new", 7, "web")
     assert (second["text"], second["count"]) == ("old", 3)
 
@@ -126,3 +152,19 @@ def test_a_crash_shows_that_it_was_an_oom_kill(state: dict[str, Any]) -> None:
     status["containerStatuses"][0]["lastState"] = {"terminated": {"reason": "OOMKilled", "exitCode": 137}}
     row = pod(status, nodeName="w1", containers=[{"name": "c", "resources": {"limits": {"memory": "64Mi"}}}])
     assert row["why"] == "container c ran out of memory (OOMKilled); its limit is 64Mi"
+
+
+def test_an_old_pod_that_is_deleted_is_not_flagged_within_its_grace_period() -> None:
+    metadata = {"uid": "u", "name": "web", "namespace": "shop", "creationTimestamp": "2026-01-01T00:00:00Z"}
+    deleted = {"metadata": metadata | {"deletionTimestamp": "2026-12-21T08:00:20Z"}, "spec": {}}
+    assert [rows.pod_row(deleted, None, now)["tone"] for now in (NOW, NOW + 60)] == ["busy", "warn"]
+
+
+def test_event_filter_cannot_guess_a_value_from_a_vault() -> None:
+    vault_values.add(["hunter2-secret"])
+    try:
+        found = events.to_rows([{"metadata": {"name": "e"}, "message": "bad password hunter2-secret"}])
+    finally:
+        vault_values.forget()
+    counts = [events.select(found, events.Query(filter=text))["matching"] for text in ("password", "hunter")]
+    assert counts == [1, 0]
