@@ -26,7 +26,8 @@ class AppliedRecord(msgspec.Struct, frozen=True, kw_only=True):
     `place` is its position in the list, and `objects` are those it may have created. A chart's release is in
     `namespace`, last changed at `revision`. `unfinished` marks an interrupted run; otherwise `digest`
     identifies what was applied. `jobs` has the checksums of Jobs that delete themselves, and
-    `uninstall_hooks` those of the hooks that the chart really had.
+    `uninstall_hooks` those of the hooks that the chart really had, as does `protected_objects` for
+    the objects that a rollback may apply.
     """
 
     name: str
@@ -40,6 +41,7 @@ class AppliedRecord(msgspec.Struct, frozen=True, kw_only=True):
     unfinished: bool = False
     jobs: dict[str, str] = {}
     uninstall_hooks: tuple[str, ...] = ()
+    protected_objects: tuple[str, ...] = ()
 
     def is_fully_applied(self, digest: str) -> bool:
         """Return whether the add-on with this digest was applied completely."""

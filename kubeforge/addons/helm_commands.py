@@ -23,6 +23,10 @@ class HelmError(Exception):
     """Helm failed. The message is from its error output."""
 
 
+class Stopped(HelmError):
+    """Helm was stopped, because it waited for a workload that keeps crashing."""
+
+
 class Helm:
     """Runs Helm with the cluster's kubeconfig and the user's repositories and credentials."""
 
@@ -89,6 +93,11 @@ class Helm:
         arguments = ["template", addon.name, *_chart_arguments(addon, namespace), "--include-crds", *flags]
         output = await self._run_helm([*arguments, f"--kube-version={KUBERNETES_VERSION}"], addon.values)
         return release_secrets.parse(output.decode())
+
+    async def roll_back(self, name: str, namespace: str, revision: int) -> None:
+        """Apply an earlier revision, without its hooks and without waiting. Raises: HelmError."""
+        flags = [f"--namespace={namespace}", "--no-hooks", *await self._force_conflict_flags()]
+        await self._run_helm(["rollback", name, str(revision), *flags])
 
     async def uninstall(self, name: str, namespace: str, seconds: float) -> None:
         """Uninstall a release and wait for its deletion. Raises: HelmError."""
@@ -185,4 +194,5 @@ def to_verify_error(addon: sources.Addon, error: HelmError, details: str = "") -
     hint = f"see: helm history {addon.name} -n {namespace}; then: kubeforge up"
     if "missing in charts/" in str(error):
         hint = f"run: helm dependency build {addon.chart}"
-    return errors.VerifyError(f"add-on {addon.name}: helm: {error}{details}", hint=hint)
+    cause = " keeps crashing" if isinstance(error, Stopped) else f": helm: {error}"
+    return errors.VerifyError(f"add-on {addon.name}{cause}{details}", hint=hint)

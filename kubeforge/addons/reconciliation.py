@@ -4,18 +4,16 @@ Progress is recorded in the cluster before and after each change (`applied_recor
 finish an interrupted run.
 """
 
-import asyncio
 import contextlib
 import functools
 from collections.abc import Callable, Collection, Sequence
 
 import msgspec
 
-from control_plane.api import errors as api_errors
 from control_plane.api.meta import is_deleting
 from control_plane.api.resources import NAMESPACES
 from control_plane.client import rest
-from kubeforge import api_session, errors
+from kubeforge import api_session, errors, helm_records
 from kubeforge.addons import applied_records as notes
 from kubeforge.addons import (
     cni_placement,
@@ -28,14 +26,15 @@ from kubeforge.addons import (
     release_data,
     release_guard,
     release_lock,
+    release_rollback,
     release_secrets,
+    release_watch,
     server_side_apply,
     sources,
     upgrade_policy,
-    waiting,
 )
 from kubeforge.state import local as states
-from kubeforge.waiting import ProgressTimeout, sleep
+from kubeforge.waiting import ProgressTimeout
 
 type Progress = Callable[[str, str], None]
 _POLL_SECONDS = 1.0
@@ -110,7 +109,7 @@ class _AddonReconciler:
                     raise
                 # What was not applied as written may be the cause.
                 raise errors.VerifyError(
-                    "; ".join((error.message, *addon.warnings)), hint=error.hint
+                    "\n".join((error.message, *addon.warnings)), hint=error.hint
                 ) from error
         # Prune last, because objects may have moved between add-ons.
         retained_keys = [key for _, new_record in applied_records for key in new_record.objects]
@@ -277,26 +276,22 @@ class _AddonReconciler:
         report: Callable[[str], None],
     ) -> notes.AppliedRecord:
         namespace = addon.settings.namespace or "default"
+        earlier = record
         record = msgspec.structs.replace(record, unfinished=True, chart=addon.settings.chart.name)
         await notes.write(self._api, record)
-        async with asyncio.TaskGroup() as group:
-            progress_task = group.create_task(
-                self._report_helm_progress(addon, namespace, report), name=f"watch {addon.name}"
-            )
-            try:
-                installed = await self._helm.install(addon, namespace)
-                problem = None
-            except helm_commands.HelmError as error:
-                problem = error
-            finally:
-                progress_task.cancel()
-        if problem is not None:
-            await self._record_hooks_of_failed_revision(record, namespace, old_revision)
-            unready_objects = await waiting.find_unready(
-                self._api, await self._objects_to_watch(addon.name, namespace)
-            )
-            suffix = f"; {waiting.progress_summary(unready_objects)}" if unready_objects else ""
-            raise helm_commands.to_verify_error(addon, problem, suffix) from problem
+        watch = release_watch.Watch(self._api, self._discovery_cache, addon, report)
+        try:
+            installed = await watch.until_done(self._helm.install(addon, namespace))
+        except helm_commands.HelmError as error:
+            has_revision = await self._record_failed_revision(record, namespace, old_revision)
+            details = await watch.explain_failure()
+            if has_revision:
+                self._discovery_cache.invalidate()
+                outcome = await release_rollback.roll_back(
+                    self._api, self._discovery_cache, self._helm, addon, earlier, report
+                )
+                details = "\n".join((details, *outcome))
+            raise helm_commands.to_verify_error(addon, error, details) from error
         self._discovery_cache.invalidate()
         release = objects.Key("helm.sh", "Release", namespace, addon.name)
         self._changes.append(
@@ -308,37 +303,27 @@ class _AddonReconciler:
             digest=addon.digest,
             revision=installed.version,
             uninstall_hooks=tuple(release_guard.uninstall_hooks(installed)),
+            protected_objects=tuple(await self._protected_objects(installed)),
         )
 
-    async def _record_hooks_of_failed_revision(
+    async def _protected_objects(self, installed: helm_records.Record) -> Collection[str]:
+        try:
+            return await release_guard.protected_objects(self._discovery_cache, installed)
+        except helm_records.Malformed:
+            return ()  # The next run reports that record.
+
+    async def _record_failed_revision(
         self, record: notes.AppliedRecord, namespace: str, old_revision: int
-    ) -> None:
-        """Keep the release removable. Under the lock, only Helm can have written a newer revision."""
+    ) -> bool:
+        """Keep the release removable, and return whether it has a new revision. Only Helm can write one."""
         revisions = await release_secrets.list_revisions(self._api, record.name, namespace)
-        if revisions and revisions[0].revision > old_revision:
-            hooks = {*record.uninstall_hooks, *release_guard.uninstall_hooks(revisions[0].record)}
-            await notes.write(
-                self._api, msgspec.structs.replace(record, uninstall_hooks=tuple(sorted(hooks)))
-            )
-
-    async def _report_helm_progress(
-        self, addon: sources.Addon, namespace: str, report: Callable[[str], None]
-    ) -> None:
-        """Report what Helm is waiting for, because Helm prints nothing."""
-        watched_objects: list[waiting.WatchedObject] = []
-        while True:
-            await sleep(_POLL_SECONDS)
-            with contextlib.suppress(api_errors.StatusError, rest.Unavailable):
-                watched_objects = watched_objects or await self._objects_to_watch(addon.name, namespace)
-                if unready_objects := await waiting.find_unready(self._api, watched_objects):
-                    report(waiting.progress_summary(unready_objects))
-
-    async def _objects_to_watch(self, name: str, namespace: str) -> list[waiting.WatchedObject]:
-        """Return the objects to watch in a pending or failed revision."""
-        revisions = await release_secrets.list_revisions(self._api, name, namespace)
-        if not revisions or revisions[0].status == "deployed":
-            return []
-        return await dry_run.objects_to_await(self._discovery_cache, revisions[0], namespace)
+        if not revisions or revisions[0].revision <= old_revision:
+            return False
+        if revisions[0].is_pending:  # Helm was stopped before it could record that.
+            await release_secrets.mark_failed(self._api, revisions[0])
+        hooks = {*record.uninstall_hooks, *release_guard.uninstall_hooks(revisions[0].record)}
+        await notes.write(self._api, msgspec.structs.replace(record, uninstall_hooks=tuple(sorted(hooks))))
+        return True
 
     async def _uninstall_addon(
         self, record: notes.AppliedRecord, retained_keys: Sequence[objects.Key]

@@ -62,6 +62,17 @@ def _needs_evidence(key: objects.Key, namespace: str) -> bool:
     return key.namespace != namespace or key.kind in _ADMINISTRATORS_KINDS
 
 
+async def protected_objects(discovery: kinds.DiscoveryCache, record: helm_records.Record) -> dict[str, str]:
+    """Return the names of the objects that need evidence to be applied, by checksum. Raises: Malformed."""
+    found = {}
+    for obj in helm_records.parse_objects(record.manifest):
+        resource = await discovery.resource_ignoring_case(obj)
+        key = _key(resource, obj, record.namespace) if resource else None
+        if key is None or _needs_evidence(key, record.namespace):
+            found[objects.digest(obj)] = str(key or obj["kind"])
+    return found
+
+
 async def unverified_hook(
     discovery: kinds.DiscoveryCache, release: release_secrets.Release, record: applied_records.AppliedRecord
 ) -> str:

@@ -1,7 +1,7 @@
 """Waits for objects to become ready, and explains failures with the status of their pods."""
 
 import shlex
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 
 import msgspec
 
@@ -10,8 +10,8 @@ from control_plane.api.meta import Object
 from control_plane.api.resources import EVENTS, PODS, REPLICA_SETS, GroupVersionResource
 from control_plane.client import rest
 from kubeforge import errors
-from kubeforge.addons import health, objects, server_side_apply
-from kubeforge.waiting import ProgressTimeout, now
+from kubeforge.addons import crashes, health, objects, server_side_apply
+from kubeforge.waiting import ProgressTimeout, TimedOut, now
 
 _POLL_SECONDS = 0.5
 _MAX_NAMES_SHOWN = 3
@@ -26,6 +26,7 @@ class UnreadyObject(msgspec.Struct, frozen=True):
     key: objects.Key
     reason: str
     failed: bool = False
+    crash: crashes.Crash | None = None
 
     def __str__(self) -> str:
         return f"{self.key}: {self.reason}"
@@ -48,10 +49,10 @@ async def find_unready(api: rest.Client, watched: Iterable[WatchedObject]) -> li
         obj = {"apiVersion": resource.api_version, "kind": resource.kind, **obj}
         status = health.object_health(obj)
         if not status.ready:
-            reason = await _workload_unready_reason(api, obj)
-            result.append(
-                UnreadyObject(key, f"{status.reason}; {reason}" if reason else status.reason, status.failed)
-            )
+            pods = await _current_pods(api, obj)
+            detail = await _workload_unready_reason(api, obj, pods)
+            reason = f"{status.reason}; {detail}" if detail else status.reason
+            result.append(UnreadyObject(key, reason, status.failed, crashes.find(pods or ())))
     return result
 
 
@@ -64,11 +65,11 @@ async def wait_until_ready(
 ) -> None:
     """Wait until all objects are ready.
 
-    Raises: errors.VerifyError if one fails or `deadline` (of `now`) passes.
+    Raises: errors.VerifyError if one fails or keeps crashing, or `deadline` (of `now`) passes.
     """
     seconds = deadline - now()
     wait = ProgressTimeout(seconds, _POLL_SECONDS, report=report)
-    remaining_objects = list(watched)
+    remaining_objects, detector = list(watched), crashes.Detector(seconds)
     while remaining_objects:
         try:
             not_ready = await find_unready(api, remaining_objects)
@@ -78,10 +79,32 @@ async def wait_until_ready(
         unready_keys = {item.key for item in not_ready}
         remaining_objects = [(resource, key) for resource, key in remaining_objects if key in unready_keys]
         if failed_object := next((item for item in not_ready if item.failed), None):
-            raise unready_error(addon, [failed_object], "has failed")
+            raise await unready_error(api, addon, [failed_object], "has failed")
+        if crashing := find_crash_loop(detector, not_ready):
+            raise await unready_error(api, addon, [crashing], "keeps crashing")
         if not_ready:
-            timed_out = unready_error(addon, not_ready, f"is not ready after {seconds:.0f} s")
-            await wait.sleep(progress_summary(not_ready), error=timed_out)
+            try:
+                await wait.sleep(progress_summary(not_ready))
+            except TimedOut as error:
+                raise await unready_error(
+                    api, addon, not_ready, f"is not ready after {seconds:.0f} s"
+                ) from error
+
+
+def find_crash_loop(
+    detector: crashes.Detector, not_ready: Sequence[UnreadyObject], ignored_pods: Collection[str] = ()
+) -> UnreadyObject | None:
+    """Return a workload for which it is no use to wait. A Job has its own limit on retries."""
+    workloads = [item for item in not_ready if item.key.group in ("apps", "batch", "")]
+    found = [None if item.key.kind == "Job" else item.crash for item in workloads]
+    crash = detector.final_crash(found, ignored_pods)
+    return next((item for item in workloads if crash and item.crash is crash), None)
+
+
+async def log_lines(api: rest.Client, not_ready: Sequence[UnreadyObject]) -> list[str]:
+    """Return the end of the log of the first container that has failed, if any has."""
+    crash = next((item.crash for item in not_ready if item.crash), None)
+    return await crashes.last_log_lines(api, crash) if crash else []
 
 
 def progress_summary(not_ready: Sequence[UnreadyObject]) -> str:
@@ -89,19 +112,27 @@ def progress_summary(not_ready: Sequence[UnreadyObject]) -> str:
     return f"waiting for {not_ready[0]}{suffix}"
 
 
-def unready_error(addon: str, not_ready: Sequence[UnreadyObject], problem: str) -> errors.VerifyError:
+async def unready_error(
+    api: rest.Client, addon: str, not_ready: Sequence[UnreadyObject], problem: str
+) -> errors.VerifyError:
     """Build an error that names the first few objects, with a kubectl command as its hint."""
     details = "; ".join(map(str, not_ready[:_MAX_NAMES_SHOWN]))
     suffix = f" (and {len(not_ready) - _MAX_NAMES_SHOWN} more)" if len(not_ready) > _MAX_NAMES_SHOWN else ""
     return errors.VerifyError(
-        f"add-on {addon} {problem}: {details}{suffix}",
+        "\n".join([f"add-on {addon} {problem}: {details}{suffix}", *await log_lines(api, not_ready)]),
         hint=f"see: {not_ready[0].describe_command}; then: kubeforge up",
     )
 
 
-async def _current_pods(api: rest.Client, obj: Object, selector: str) -> list[Object]:
-    """Return a workload's pods, without those that it is replacing."""
-    metadata = obj["metadata"]
+async def _current_pods(api: rest.Client, obj: Object) -> list[Object] | None:
+    """Return a workload's pods, without those that it is replacing, or None for other objects."""
+    if obj["kind"] == "Pod":
+        return [obj]
+    metadata, label_selector = obj["metadata"], (obj.get("spec") or {}).get("selector")
+    labels = label_selector.get("matchLabels") if isinstance(label_selector, dict) else None
+    if not labels or not metadata.get("namespace"):
+        return None
+    selector = ",".join(f"{name}={value}" for name, value in labels.items())
     generation = metadata.get("generation", 0)
     if (obj.get("status") or {}).get("observedGeneration", generation) < generation:
         return []
@@ -126,15 +157,11 @@ def _outdated_pod_advice(obj: Object, pods: Sequence[Object], name: str) -> str:
     return f" (it still has the previous template; to replace it, run: {command})"
 
 
-async def _workload_unready_reason(api: rest.Client, obj: Object) -> str:
+async def _workload_unready_reason(api: rest.Client, obj: Object, pods: list[Object] | None) -> str:
     """Explain a workload's state from its pods' status, or else from the latest warning Event."""
-    namespace = obj["metadata"].get("namespace", "")
-    selector = ((obj.get("spec") or {}).get("selector") or {}) if obj["kind"] != "Pod" else {}
-    labels = selector.get("matchLabels") if isinstance(selector, dict) else None
-    if not labels or not namespace:
+    if pods is None or obj["kind"] == "Pod":
         return ""
-    text = ",".join(f"{name}={value}" for name, value in labels.items())
-    pods = await _current_pods(api, obj, text)
+    namespace = obj["metadata"]["namespace"]
     name, status = health.first_pod_problem(pods)
     if status:
         return f"pod {name}: {status}{_outdated_pod_advice(obj, pods, name)}"

@@ -36,6 +36,8 @@ class ChartSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Values that override those in `value_files`."""
     value_files: tuple[str, ...] = ()
     """YAML files of values. Later files override earlier ones."""
+    rollback: bool = True
+    """Rolls a failed upgrade back. Turn it off if the old version cannot read the migrated data."""
 
     @property
     def is_remote(self) -> bool:

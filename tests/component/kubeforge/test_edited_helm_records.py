@@ -154,9 +154,24 @@ def test_release_whose_upgrade_failed_can_be_uninstalled(site: InventoryDirector
     invalid = "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: Invalid_Name}"
     site.write("chart/templates/all.yaml", ROLE % "shop", HOOK.replace("cleanup", "cleanup-v2"), invalid)
     with pytest.raises(errors.VerifyError, match="Invalid_Name"):
-        site.up(SHOP)
+        site.up(SHOP | {"chart": {"name": "./chart", "rollback": False}})
     assert site.up()[0] == ["delete Release default/shop"]
     assert site.get("clusterrole", "cleanup-v2")
+
+
+@pytest.mark.parametrize("site", ["helm-4.3"], indirect=True)
+def test_rollback_applies_only_what_the_chart_has_rendered(site: InventoryDirectory) -> None:
+    invalid = "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: Invalid_Name}"
+    site.write("chart/templates/all.yaml", ROLE % "shop, labels: {version: two}", invalid)
+    hook = {"name": "a", "kind": "ClusterRole", "manifest": ROLE % "added", "events": ["pre-rollback"]}
+    edit(site, 1, hooks=[hook])
+    with pytest.raises(errors.VerifyError, match="was rolled back to revision 1"):
+        site.up(SHOP)
+    assert "version" not in site.get("clusterrole", "shop")["metadata"]["labels"]
+    edit(site, 3, manifest=f"{ROLE % 'shop'}---\n{ROLE % 'added'}")
+    with pytest.raises(errors.VerifyError, match=r"not rolled back, .* no checksum of ClusterRole added"):
+        site.up(SHOP)
+    assert not site.run("kubectl", "get", "clusterrole", "added", "--ignore-not-found")
 
 
 @pytest.mark.parametrize("site", ["helm-4.3"], indirect=True)

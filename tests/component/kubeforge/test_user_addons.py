@@ -14,7 +14,7 @@ import yaml
 from control_plane.api.resources import SECRETS
 from kubeforge import api_session, errors
 from kubeforge.addons import applied_records as notes
-from kubeforge.addons import report, webhook_cleanup
+from kubeforge.addons import crashes, report, webhook_cleanup
 from kubeforge.dev import launch
 from tests.component.kubeforge.addon_site import InventoryDirectory, program_directory
 
@@ -347,6 +347,51 @@ def test_unready_chart_reports_reason(site: InventoryDirectory, chart: dict[str,
     assert "Deployment shop/bad" in failed.value.message and "exited with code 3" in failed.value.message
     (site.folder / "chart/templates/bad.yaml").unlink()
     assert site.up(chart)[0] == ["update Release shop/shop"]
+
+
+def _crashing(name: str) -> dict[str, Any]:
+    workload = _workload("Deployment", name)
+    workload["spec"]["template"]["metadata"]["annotations"] = {
+        "simulation.kubeforge.io/behaviour": "run=1s,exit=3",
+        "simulation.kubeforge.io/logs": "starting\n\x1b[2Jno DATABASE_URL\n",
+    }
+    return workload
+
+
+@pytest.fixture
+def _short_patience(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(crashes, "MIN_RESTARTS", 1)
+    monkeypatch.setattr(crashes, "PATIENCE", 0.0)
+
+
+@pytest.mark.usefixtures("_short_patience")
+def test_crash_loop_ends_the_wait_early_with_the_log(site: InventoryDirectory) -> None:
+    with pytest.raises(errors.VerifyError) as failed:
+        site.up({"name": "bad", "manifests": [site.write("b.yaml", _crashing("b"))]})
+    assert failed.value.message.startswith("add-on bad keeps crashing: Deployment default/b: ")
+    assert failed.value.message.endswith(":\n  | starting\n  | \\u001b[2Jno DATABASE_URL")
+    assert any(text.startswith("waiting for Deployment default/b: ") for text in site.messages)
+
+
+@pytest.mark.usefixtures("_short_patience")
+def test_crashing_upgrade_is_stopped_and_rolled_back_without_deleting_data(
+    site: InventoryDirectory, chart: dict[str, Any]
+) -> None:
+    site.write("chart/templates/all.yaml", _workload("Deployment", "web"))
+    site.up(chart)
+    spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}}
+    claim = {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "new"}, "spec": spec}
+    site.write("chart/templates/all.yaml", _crashing("web"), claim)
+    with pytest.raises(errors.VerifyError) as failed:
+        site.up(chart)
+    message = failed.value.message
+    assert message.startswith("add-on shop keeps crashing: Deployment shop/web: ")
+    assert "no DATABASE_URL\nThe release was rolled back to revision 1.\n" in message
+    assert "After that" not in message and "shop/new is kept" in message
+    assert not site.get("deployment", "web", "-n", "shop")["spec"]["template"]["metadata"].get("annotations")
+    site.run("kubectl", "delete", "pvc", "new", "-n", "shop")
+    site.write("chart/templates/all.yaml", _workload("Deployment", "web"))
+    assert site.plan(chart) == {}, "the earlier chart is installed again"
 
 
 def test_interrupted_helm_upgrade_is_resumed_only_if_kubeforge_started_it(
