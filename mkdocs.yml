@@ -57,6 +57,7 @@ nav:
       - logs.md
       - recovery.md
       - troubleshooting.md
+      - crashing-pod.md
       - known-issues.md
   - Security:
       - security.md

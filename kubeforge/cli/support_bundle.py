@@ -14,7 +14,7 @@ from kubeforge.cli import common, logs, output
 from kubeforge.inventory import model
 from kubeforge.providers import provisioning
 from kubeforge.state import local as states
-from kubeforge.status import cluster_status
+from kubeforge.status import cluster_status, diagnosis
 from kubeforge.support import redaction, sources
 
 _CONNECTIONS = 16
@@ -67,8 +67,11 @@ def _collect_bundle_files(
         return
     if state.super_admin_kubeconfig.exists():
         common.print_lines(["Collecting the cluster's status"])
-        status = cluster_status.collect_status(inventory, state, common.now())
-        yield "status.json", output.encode(cluster_status.status_document(status, common.now()))
+        now = common.now()
+        status = cluster_status.collect_status(inventory, state, now)
+        found = diagnosis.find_problems(status.api.objects, now, status)
+        yield "problems.txt", "".join(f"{problem.severity}: {problem}\n" for problem in found)
+        yield "status.json", output.encode(cluster_status.status_document(status, now))
         yield from sources.collect_cluster_files(state)
 
     def collect(machine: model.Machine) -> list[sources.File]:

@@ -78,9 +78,7 @@ def find_unused_directories(
         for node in nodes
         if node not in disks
     )
-    node_by_volume = {
-        volume.directory.rpartition("/")[2]: volume.node for volume in read_volumes(inventory, state)
-    }
+    node_by_volume = {volume.handle: volume.node for volume in read_volumes(inventory, state)}
     return list(selection.unused_directories(disks, node_by_volume, inventory.settings.node_storage.path))
 
 

@@ -3,6 +3,7 @@
 from collections.abc import Iterable, Sequence
 from typing import Annotated
 
+import msgspec
 import typer
 from rich import table
 
@@ -14,9 +15,10 @@ from kubeforge.commands import volume_recovery
 from kubeforge.consent import Consent
 from kubeforge.effects import guard
 from kubeforge.images.push import format_size
+from kubeforge.providers import provisioning
 from kubeforge.state import encryption
 from kubeforge.volumes import agents as agent_calls
-from kubeforge.volumes import copies, listing, observation, planning, rebinding, selection, transfer
+from kubeforge.volumes import copies, listing, observation, planning, rebinding, selection, transfer, usage
 
 app = typer.Typer(
     name="volumes",
@@ -50,27 +52,35 @@ AllowDowntime = Annotated[bool, typer.Option(guard.FLAG, help=guard.FLAG_HELP)]
 
 @inventories.with_inventory_options
 def show(inventory: common.InventoryOption = None, form: output.Option = output.Format.TEXT) -> None:
-    """List the local volumes with their node, size, last copy and directory."""
+    """List the local volumes with their node, size, usage, last copy and directory."""
     cluster_inventory, state = common.open_cluster(inventory)
     common.require_state(cluster_inventory, state)
     objects = volume_actions.read_objects(cluster_inventory, state)
     found = listing.with_copies(cluster_inventory, state, objects, common.now())
     volumes = found.volumes
     common.print_warnings(found.warnings)
+    connected = provisioning.with_connections(cluster_inventory, state)
+    measured = usage.measure(connected, state, {volume.node for volume in volumes})
+    used = {volume.name: measured.get(volume.node, {}).get(volume.handle) for volume in volumes}
     unused = volume_actions.find_unused_directories(
         cluster_inventory, state, [machine.name for machine in cluster_inventory.cluster]
     )
     if form is output.Format.JSON:
         directories = [{"node": node, "directory": path} for node, path in unused]
-        output.print_json({"volumes": volumes, "unused_directories": directories})
+        described = [msgspec.to_builtins(volume) | {"used_bytes": used[volume.name]} for volume in volumes]
+        output.print_json({"volumes": described, "unused_directories": directories})
         return
     rows = []
     for volume in volumes:
         absence = "off" if volume.backup == "off" else "none" if volume.problem else "none yet"
         last_copy = str(volume.last_copy or absence)
-        rows.append((volume.pvc or "-", volume.phase, volume.node, volume.size, last_copy, volume.directory))
+        size = used[volume.name]
+        sizes = (volume.size, "unknown" if size is None else format_size(size))
+        rows.append((volume.pvc or "-", volume.phase, volume.node, *sizes, last_copy, volume.directory))
     _print_table(
-        ("PVC", "STATUS", "NODE", "SIZE", "LAST COPY", "DIRECTORY"), rows, "The cluster has no local volumes."
+        ("PVC", "STATUS", "NODE", "SIZE", "USED", "LAST COPY", "DIRECTORY"),
+        rows,
+        "The cluster has no local volumes.",
     )
     common.print_lines(f"{node} keeps old data that no volume uses: {path}" for node, path in unused)
     common.print_warnings(

@@ -13,6 +13,7 @@ from kubeforge.preflight import (
     facts,
     host_programs,
     immutable_settings,
+    missing_mounts,
     moved_data,
     ownership,
     pod_requirements,
@@ -80,6 +81,8 @@ def problems(
                 lines += [f"{machine.name}: {text}" for text in extra_problems]
                 moved = moved_data.find_problems(machine, machine_facts.moved_data) if is_member else ()
                 lines += [f"{machine.name}: {text}" for text in moved]
+                unmounted = missing_mounts.find_problems(machine_facts.missing_mounts)
+                lines += [f"{machine.name}: {text}" for text in unmounted]
                 lines += _taken_unit_names(inventory, machine, machine_facts)
                 if is_adopted and machine_facts.uses_base_tree:
                     lines.append(

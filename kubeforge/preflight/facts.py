@@ -14,11 +14,13 @@ from kubeforge.preflight import (
     datastore_state,
     host_network,
     host_programs,
+    missing_mounts,
     moved_data,
     proc_network,
     selinux,
     symlinks,
 )
+from kubeforge.preflight.missing_mounts import MissingMount
 from kubeforge.preflight.supported_systems import RELEASES
 from kubeforge.software import end_of_life, installed
 from kubeforge.ssh import shell
@@ -157,7 +159,7 @@ SCRIPT = moved_data.UNIT_FLAG + SCRIPT
 SCRIPT += end_of_life.SCRIPT + installed.SCRIPT + host_network.SCRIPT + api_address.SCRIPT
 SCRIPT += datastore_state.PREFLIGHT_SCRIPT + selinux.SCRIPT
 SCRIPT += host_programs.SCRIPT + proc_network.SCRIPT + symlinks.script()
-SCRIPT += moved_data.SCRIPT
+SCRIPT += moved_data.SCRIPT + missing_mounts.SCRIPT
 SCRIPT += t"""
 for path in {runtimes.NVIDIA_PATHS}; do
   [ -f $path ] && [ -x $path ] && echo nvidia_runtime=yes
@@ -272,6 +274,7 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     has_nvidia_handler: bool = False
     reserved_memory: int = 0
     moved_data: dict[str, str] = {}
+    missing_mounts: tuple[MissingMount, ...] = ()
     has_hybrid_cgroups: bool = False
     sudo_requires_tty: bool = False
     selinux_enforcement: selinux.Enforcement = selinux.Enforcement()
@@ -390,6 +393,7 @@ def parse(text: str) -> Facts:
         has_nvidia_handler=bool(values.get("nvidia_handler")),
         reserved_memory=sum(map(_parse_quantity, values.get("reserved_memory", "").split()[:2])),
         moved_data=moved_data.parse(text.splitlines()),
+        missing_mounts=missing_mounts.parse(text.splitlines()),
         has_hybrid_cgroups=bool(values.get("hybrid_cgroups")),
         lacks_overlayfs=values.get("overlayfs") == "no",
         sudo_requires_tty=values.get("sudo_requires_tty") == "yes",

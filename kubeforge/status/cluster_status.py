@@ -45,6 +45,7 @@ from kubeforge.status.observation import ApiStatus, Status
 from kubeforge.status.problems import Severity
 from kubeforge.users import tokens
 from kubeforge.volumes import listing as volume_listing
+from kubeforge.volumes import usage
 
 _MAX_CONNECTIONS = 64
 STARTUP_GRACE_SECONDS = 30.0
@@ -146,9 +147,20 @@ def collect_status(
         unfinished=unfinished,
         volumes=copies.volumes,
         backups=backup_report,
+        used_bytes=usage.measure(connected_inventory, state, _short_of_space(statuses, api)),
         is_being_adopted=progress is not None,
     )
     return _without_refused_advice(status) if progress else status
+
+
+def _short_of_space(statuses: dict[str, machine_status.MachineStatus], api: ApiStatus) -> set[str]:
+    """Return the nodes whose volumes are worth measuring, which reads all their directories."""
+    evicting = {node.name for node in api.nodes if "DiskPressure" in node.pressure}
+    return {
+        name
+        for name, machine in statuses.items()
+        if (disk := machine.volume_disk) and disk.volume_count and (disk.is_nearly_full or name in evicting)
+    }
 
 
 def _without_refused_advice(status: Status) -> Status:

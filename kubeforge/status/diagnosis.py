@@ -13,6 +13,7 @@ from kubeforge.preflight import datastore_state
 from kubeforge.status import (
     adoption_status,
     cluster_objects,
+    disk_problems,
     machine_status,
     node_problems,
     problems,
@@ -47,6 +48,7 @@ def find_problems(
         )
     found: Iterable[Problem] = (
         *_certificate_problems(status.expiries, now),
+        *disk_problems.find(status),
         *_datastore_problems(status),
         *_machine_problems(status.machines),
         *_api_problems(status, objects),
@@ -129,14 +131,17 @@ def _machine_problems(machines: Mapping[str, machine_status.MachineStatus]) -> I
                 affects=affects,
                 remedy=f"Start the machine or repair its network, and test it with `kubeforge ssh {name}`.",
             )
-        if units := [unit for unit in machine.down if not unit.startswith(machine_status.BGP_PREFIX)]:
+        sessions = [unit for unit in machine.down if unit.startswith(machine_status.BGP_PREFIX)]
+        # The driver starts by itself once its disk is mounted.
+        waiting = {"node-storage"} & {unit for mount in machine.missing_mounts for unit in mount.units}
+        if units := [unit for unit in machine.down if unit not in sessions and unit not in waiting]:
             yield Problem(
                 cause=f"{', '.join(units)} {'are' if units[1:] else 'is'} not running on {name}.",
                 affects=affects,
                 remedy=f"Run `kubeforge ssh {name} -- sudo systemctl start {' '.join(units)}`. "
                 f"If that fails, see `{service_health.log_command(name, units[0])}`.",
             )
-        if sessions := [unit for unit in machine.down if unit not in units]:
+        if sessions:
             yield Problem(
                 cause=f"{name} has no session for {', '.join(sessions)}.",
                 affects=affects,

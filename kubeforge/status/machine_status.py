@@ -10,7 +10,8 @@ from kubeforge.backups import etcd_health
 from kubeforge.health import service_health
 from kubeforge.inventory import model
 from kubeforge.pki import expiry_report
-from kubeforge.preflight import datastore_state
+from kubeforge.preflight import datastore_state, missing_mounts, moved_data
+from kubeforge.preflight.missing_mounts import MissingMount
 from kubeforge.remote_state import machines
 from kubeforge.rollout import machine_updates
 from kubeforge.software import end_of_life, installed
@@ -19,6 +20,7 @@ from kubeforge.ssh import shell
 from kubeforge.state import identity
 from kubeforge.state import local as states
 from kubeforge.status import adoption_status, waiting_updates
+from kubeforge.volumes import usage
 
 BGP_PREFIX = "BGP to "
 _READ_RELEASE_COMMAND = t"cat /etc/kubeforge/machine.json 2>/dev/null | tr -d '\\n'; echo"
@@ -43,6 +45,8 @@ class MachineStatus(msgspec.Struct, frozen=True):
     upstream: dict[str, str] = {}
     datastore: datastore_state.State | None = None
     updates: machine_updates.Report = msgspec.field(default_factory=machine_updates.Report)
+    missing_mounts: tuple[MissingMount, ...] = ()
+    volume_disk: usage.Disk | None = None
 
 
 def read(inventory: model.Inventory, machine: model.Machine, state: states.ClusterState) -> MachineStatus:
@@ -53,6 +57,7 @@ def read(inventory: model.Inventory, machine: model.Machine, state: states.Clust
     )
     script = t"{_unit_states_command(units, unconverted)}{_READ_RELEASE_COMMAND}\n{_BGP_SESSIONS_COMMAND}"
     script += t"{end_of_life.SCRIPT}{installed.SCRIPT}{expiry_report.SCRIPT}"
+    script += t"\n{moved_data.UNIT_FLAG}{missing_mounts.SCRIPT}{usage.DISK_SCRIPT}"
     is_member = machine in inventory.etcd
     if is_member:
         script += t"\n{etcd_health.SCRIPT}"
@@ -78,6 +83,8 @@ def read(inventory: model.Inventory, machine: model.Machine, state: states.Clust
         upstream=installed.upstream_versions(installed.parse(lines)),
         datastore=datastore_state.parse(lines) if is_control_plane else None,
         updates=waiting_updates.read(inventory, machine, state),
+        missing_mounts=missing_mounts.parse(lines),
+        volume_disk=usage.parse_disk(lines),
     )
 
 

@@ -36,6 +36,7 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     """A cluster at one moment. `etcd` lists etcd's problems, and `notes` are facts such as the last backup.
 
     `reported` has the findings of the checks that need I/O. `expiries` include the admin host's.
+    `used_bytes` has the volumes' directories of the nodes that are short of space, by node.
     """
 
     inventory: model.Inventory
@@ -49,6 +50,7 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     unfinished: tuple[journal.Entry, ...] = ()
     volumes: tuple[volume_listing.Volume, ...] = ()
     backups: backup_health.Report = backup_health.Report()
+    used_bytes: dict[str, dict[str, int]] = {}
     is_being_adopted: bool = False
 
     @property

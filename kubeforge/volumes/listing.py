@@ -47,6 +47,10 @@ class Volume(msgspec.Struct, frozen=True, kw_only=True):
     """When its copies passed their last proof."""
 
     @property
+    def handle(self) -> str:
+        return self.directory.rpartition("/")[2]
+
+    @property
     def title(self) -> str:
         return f"PVC {self.pvc}" if self.pvc else f"PV {self.name}"
 

@@ -225,6 +225,7 @@ _READS: dict[str, Callable[[Machine, re.Match[str]], str | bytes]] = {
     ),
     r"^cat -- (/var/backups\S*)$": lambda machine, match: machine.path(match[1]).read_bytes(),
     "os_version=": _facts,
+    r"^cd \S+ && timeout \d+ nice du ": lambda machine, match: "",
     r"^cd (\S+) && for file in ([^;]+); do .*base64 -w0": _read_files,
     r"^systemctl is-active ([\w. -]+)\n": _status,
     f"ls /{_ARCHIVES}": _list_archives,

@@ -115,7 +115,8 @@ class Machine:
                 link.parent.mkdir(exist_ok=True)
                 link.touch()
             elif verb == "disable":
-                link.unlink(missing_ok=True)
+                for other in self.path(UNITS).glob(f"*.wants/{link.name}"):
+                    other.unlink()
             action = {"enable": "start", "disable": "stop"}[verb] if "--now" in arguments else verb
             if action == "stop":
                 running.pop(name, None)

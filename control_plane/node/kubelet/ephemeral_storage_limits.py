@@ -6,6 +6,7 @@ Source: kubernetes pkg/kubelet/eviction/eviction_manager.go.
 from collections.abc import Mapping
 
 from control_plane.api import quantity, v1
+from control_plane.lib.files.disk_usage import DiskUsage
 from control_plane.node.kubelet import (
     local_storage,
     pod_util,
@@ -30,7 +31,7 @@ def has_container_storage_limit(pod: v1.Pod) -> bool:
 
 
 def storage_violation(
-    pod: v1.Pod, usage: Mapping[str, local_storage.DiskUsage], *, dedicated_image_fs: bool = False
+    pod: v1.Pod, usage: Mapping[str, DiskUsage], *, dedicated_image_fs: bool = False
 ) -> tuple[str, str] | None:
     """Returns the signal and message for an exceeded storage limit. ``usage`` comes from ``LocalStorage``.
 

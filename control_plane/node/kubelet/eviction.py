@@ -17,6 +17,7 @@ import msgspec
 
 from control_plane.api import meta, quantity, v1
 from control_plane.lib.clock import Clock
+from control_plane.lib.files.disk_usage import DiskUsage
 from control_plane.node.kubelet import config as kubelet_config
 from control_plane.node.kubelet import (
     eviction_memory_usage,
@@ -59,7 +60,7 @@ class EvictionCallbacks(msgspec.Struct, frozen=True, kw_only=True):
     record: Callable[[v1.Pod, str, str, str, str], None]
     record_node: Callable[[str, str, str], None]
     reclaim_disk: Callable[[], Awaitable[None]]
-    disk_usage: Callable[[v1.Pod], Mapping[str, local_storage.DiskUsage]]
+    disk_usage: Callable[[v1.Pod], Mapping[str, DiskUsage]]
     running: Callable[[str], Sequence[state.ContainerStatus]]
     on_pressure: Callable[[], None]
     measure_disk: Callable[[], Awaitable[None]] | None = None

@@ -4,18 +4,14 @@ Source: kubernetes pkg/kubelet/stats/cri_stats_provider.go, volume_stat_calculat
 """
 
 import asyncio
-import contextlib
 import logging
 import os
-import stat
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
-import msgspec
-
 from control_plane.api import meta, v1
 from control_plane.lib.clock import Clock
-from control_plane.lib.files import safe_remove
+from control_plane.lib.files.disk_usage import DiskUsage, directory_usage
 from control_plane.node.kubelet import metrics, pod_util
 from control_plane.node.kubelet.cri import client, labels
 from control_plane.node.kubelet.runtime import cri_translation
@@ -25,37 +21,6 @@ log = logging.getLogger(__name__)
 _MEASURE_INTERVAL_SECONDS: Final = 60.0
 #: The prefix of the key for the logs of a container that is not running.
 _EXITED_LOGS: Final = "exited-logs/"
-
-
-class DiskUsage(msgspec.Struct, frozen=True):
-    """Disk usage in bytes and inodes."""
-
-    size: int = 0
-    inodes: int = 0
-
-
-def directory_usage(path: str) -> DiskUsage:
-    """Disk usage of ``path``, without following symlinks or entering other mounts. Hard links count once."""
-    size = inodes = 0
-    seen_inodes: set[int] = set()
-    try:
-        root_stat = os.lstat(path)
-        if stat.S_ISREG(root_stat.st_mode):
-            return DiskUsage(root_stat.st_blocks * 512, 1)
-        for entry in safe_remove.walk(path):
-            if entry.kind is safe_remove.Kind.MOUNT_POINT:
-                continue
-            with contextlib.suppress(FileNotFoundError):
-                status = os.lstat(entry.name, dir_fd=entry.parent)
-                if status.st_ino not in seen_inodes:
-                    size, inodes = size + status.st_blocks * 512, inodes + 1
-                if status.st_nlink > 1 and entry.kind is safe_remove.Kind.OTHER:
-                    seen_inodes.add(status.st_ino)
-    except FileNotFoundError:
-        pass
-    except OSError as error:
-        log.info("the disk usage of %s is incomplete: %s", path, error)
-    return DiskUsage(size, inodes)
 
 
 def _directory_usages(paths: Mapping[str, str]) -> dict[str, DiskUsage]:

@@ -156,6 +156,7 @@ async def serve(values: Values, stop: asyncio.Event) -> None:
             )
         finally:
             await server.stop()
+            await plugin.meter.close()
             await health.stop()
 
 

@@ -21,7 +21,7 @@ from control_plane.lib.grpc.status import Code, RpcError
 from control_plane.node.kubelet.volumes import mounts
 from control_plane.node.kubelet.volumes.csi.proto import csi_pb2 as csi
 from control_plane.node.kubelet.volumes.csi.proto import registration_pb2 as registration
-from control_plane.node.storage import copies, directories
+from control_plane.node.storage import copies, directories, usage
 
 _Mode = csi.VolumeCapability.AccessMode
 _SUPPORTED_ACCESS_MODES: Final = frozenset(
@@ -103,6 +103,7 @@ class Driver:
         self._topology = csi.Topology(segments={node_storage.NODE_LABEL: node})
         self._node_name = node
         self.registration_error = ""
+        self.meter = usage.Meter()
 
     def grpc_methods(self) -> dict[str, Method]:
         services: dict[str, dict[str, tuple[type[Message], Callable[[Any], Any]]]] = {
@@ -218,28 +219,28 @@ class Driver:
             os.rmdir(target)
         return csi.NodeUnpublishVolumeResponse()
 
-    def _node_get_volume_stats(
+    async def _node_get_volume_stats(
         self, request: csi.NodeGetVolumeStatsRequest
     ) -> csi.NodeGetVolumeStatsResponse:
-        """Reports the volume's usage if it has a quota, and the whole disk's otherwise."""
-        self._volume_directories.volume_path(request.volume_id)
+        """With a quota, the kernel reports the volume's usage. Without one, it would report the disk's."""
+        path = self._volume_directories.volume_path(request.volume_id)
         stats = os.statvfs(request.volume_path)
-        size = stats.f_frsize
-        usage = [
-            csi.VolumeUsage(
-                unit=csi.VolumeUsage.BYTES,
-                total=stats.f_blocks * size,
-                available=stats.f_bavail * size,
-                used=(stats.f_blocks - stats.f_bfree) * size,
-            ),
-            csi.VolumeUsage(
-                unit=csi.VolumeUsage.INODES,
-                total=stats.f_files,
-                available=stats.f_ffree,
-                used=stats.f_files - stats.f_ffree,
-            ),
-        ]
-        return csi.NodeGetVolumeStatsResponse(usage=usage)
+        total, available = stats.f_blocks * stats.f_frsize, stats.f_bavail * stats.f_frsize
+        used, inodes = total - stats.f_bfree * stats.f_frsize, stats.f_files - stats.f_ffree
+        if not self._volume_directories.quotas_enforced:
+            if (measured := await self.meter.usage(path)) is None:
+                raise RpcError(Code.UNAVAILABLE, "the volume is still being measured")
+            total = self._get_volume_sizes().get(request.volume_id) or total
+            used, inodes = measured.size, measured.inodes
+            available = max(0, min(available, total - used))
+        return csi.NodeGetVolumeStatsResponse(
+            usage=[
+                csi.VolumeUsage(unit=csi.VolumeUsage.BYTES, total=total, available=available, used=used),
+                csi.VolumeUsage(
+                    unit=csi.VolumeUsage.INODES, total=stats.f_files, available=stats.f_ffree, used=inodes
+                ),
+            ]
+        )
 
     # ---- controller
 

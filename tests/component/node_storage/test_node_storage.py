@@ -1,5 +1,6 @@
 """PVCs get volumes on the node's local disk, and keep them whatever happens to the service."""
 
+import random
 import signal
 from pathlib import Path
 
@@ -93,8 +94,11 @@ async def test_volume_is_provisioned_mounted_expanded_and_deleted_with_pvc(
         )
         with pytest.raises(OSError, match="Read-only"):
             Path(read_only, "file").write_text("changed")
-        stats = await driver.node_get_volume_stats(name, target)
-        assert stats.usage[0].total > 0
+        (directory / "large").write_bytes(random.randbytes(300_000))
+        space, inodes = (await driver.node_get_volume_stats(name, target)).usage
+        assert 300_000 <= space.used < 400_000 and inodes.used == 3, "they are the volume's, not the disk's"
+        assert space.total == space.used + space.available < 3 << 20
+        (directory / "large").unlink()
         with pytest.raises(kubelet.DriverError, match="block volumes are not supported"):
             request.volume_capability.CopyFrom(csi.VolumeCapability(block={}))
             await driver.publish(request)

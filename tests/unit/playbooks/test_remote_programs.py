@@ -11,10 +11,12 @@ from typing import Any
 
 import pytest
 from ansible_collections.kubeforge.machine.plugins.remote import (
+    command,
     etcd_member,
     facts,
     files,
     managed_files,
+    mount_links,
     releases,
     reset,
     systemd,
@@ -303,6 +305,19 @@ def test_each_kind_of_unit_is_seen_as_enabled_and_belongs_to_its_release(
     properties = systemd.parse_unit_properties(file.removesuffix(".service"), "UnitFileState=disabled")
     assert properties["UnitFileState"] == "enabled"
     assert releases.release_file_paths(str(tmp_path)) == [f"/etc/systemd/system/{file}"]
+
+
+def test_each_mount_above_a_services_directory_starts_the_service(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr(command, "UNITS", str(tmp_path))
+    for path, mounts in (
+        ("/srv/volumes", {"srv", "srv-volumes"}),
+        ("/my-disk/100%%", {r"my\x2ddisk", r"my\x2ddisk-100\x25"}),
+    ):
+        (tmp_path / "driver.service").write_text(f'[Unit]\nRequiresMountsFor="{path}"\n')
+        assert not mount_links.are_current("driver")
+        mount_links.update("driver")
+        assert mount_links.are_current("driver")
+        assert {link.name.removesuffix(".mount.wants") for link in tmp_path.glob("*.wants")} == mounts
 
 
 @pytest.mark.parametrize("pause_after", range(1, 6))

@@ -15,6 +15,7 @@ import msgspec
 
 from control_plane.api import meta, v1
 from control_plane.lib.clock import Clock
+from control_plane.lib.files.disk_usage import DiskUsage
 from control_plane.node.kubelet import local_storage, machine, pod_util, swap
 from control_plane.node.kubelet.cri import client, labels, state
 from control_plane.node.kubelet.cri.proto import api_pb2 as cri
@@ -265,7 +266,7 @@ class StatsProvider:
                     **_container_summary(usage, layer_fs, now, self._cgroup_reader(pod, usage.id)),
                     "logs": {
                         **node_fs,
-                        **_disk_usage_fields(storage.get(f"logs/{usage.name}", local_storage.DiskUsage())),
+                        **_disk_usage_fields(storage.get(f"logs/{usage.name}", DiskUsage())),
                     },
                 }
                 for usage in pod_usages
@@ -378,7 +379,7 @@ def _fs_summary(disk: machine.Disk, now: str) -> dict[str, Any]:
     }
 
 
-def _disk_usage_fields(disk_usage: local_storage.DiskUsage) -> dict[str, int]:
+def _disk_usage_fields(disk_usage: DiskUsage) -> dict[str, int]:
     return {"usedBytes": disk_usage.size, "inodesUsed": disk_usage.inodes}
 
 

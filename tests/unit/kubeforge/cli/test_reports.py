@@ -100,6 +100,7 @@ def test_a_support_bundle_has_logs_and_settings_and_no_secret(inventory, tmp_pat
             member.name.partition("/")[2]: archive.extractfile(member).read().decode() for member in archive
         }
     assert {"versions.yaml", "status.json", "runs/converge.log", "cluster/unavailable.txt"} <= files.keys()
+    assert "error: The API is unavailable" in files["problems.txt"]
     assert "pull failed with" in files["machines/node1/kubelet.log"]
     assert (
         yaml.safe_load(files["inventory.yaml"])["settings"]["registries"]["registry.example"]["username"]

@@ -6,6 +6,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from control_plane.api import meta
 from control_plane.api.errors import StatusError
 from control_plane.client import rest
 from control_plane.client.config import ClientConfig
@@ -15,9 +16,11 @@ from kubeforge.converge import programs
 from kubeforge.health import last_failure, pod_paths, service_health, verify
 from kubeforge.inventory import applied, load
 from kubeforge.pki import expiry_report
-from kubeforge.preflight import datastore_state
+from kubeforge.preflight import datastore_state, missing_mounts
 from kubeforge.state import local as states
 from kubeforge.status import cluster_objects, cluster_status, machine_status
+from kubeforge.volumes import listing, usage
+from tests.support import volume_copies
 from tests.unit.kubeforge.inventories import host_group_yaml, write
 
 NOW = datetime.datetime(2030, 1, 2, tzinfo=datetime.UTC)
@@ -36,18 +39,26 @@ class Cluster:
         self.services = dict.fromkeys(NAMES, service_health.Report())
         self.conditions = [{"type": "Ready", "status": "True"}]
         self.has_api = True
+        self.pods: list[meta.Object] = []
+        self.pvs: list[meta.Object] = []
 
     async def ask(self, *_: object) -> cluster_status.ApiStatus:
         if not self.has_api:
             raise rest.Unavailable("refused")
         nodes = [{"metadata": {"name": name}, "status": {"conditions": self.conditions}} for name in NAMES]
-        objects = cluster_objects.Objects(nodes=nodes)
-        return cluster_status.ApiStatus(nodes=tuple(map(verify.node_info, nodes)), objects=objects)
+        objects = cluster_objects.Objects(nodes=nodes, pods=self.pods, pvs=self.pvs)
+        return cluster_status.ApiStatus(
+            nodes=tuple(map(verify.node_info, nodes)), objects=objects, volumes=listing.Objects(self.pvs)
+        )
 
     def lose_quorum(self, *expiries: expiry_report.Expiry) -> None:
         self.has_api = False
         self.machines = dict.fromkeys(NAMES, machine_status.MachineStatus(etcd=NO_QUORUM))
         self.machines["cp1"] = machine_status.MachineStatus(etcd=NO_QUORUM, endings=expiries)
+
+    def findings(self) -> list[dict]:
+        status = cluster_status.collect_status(self.inventory, self.state, NOW)
+        return cluster_status.status_document(status, NOW)["findings"]
 
     def status(self) -> tuple[bool, str]:
         document = cluster_status.status_document(
@@ -228,3 +239,77 @@ def test_no_packets_go_to_a_reported_address_outside_the_nodes_pod_cidr(
     report = service_health.Report(features={"pod-traffic": ""}, pod_address="192.0.2.1", pod_mtu=1500)
     cidrs, reports = dict.fromkeys(NAMES, "10.244.1.0/24"), dict.fromkeys(NAMES, report)
     assert pod_paths.find_problems(cluster.inventory, cluster.state, cidrs, reports) == []
+
+
+def bound_pv(name: str) -> meta.Object:
+    return volume_copies.pv(name, node="cp2") | {"status": {"phase": "Bound"}}
+
+
+def pod_on_cp2(name: str, *claims: str) -> meta.Object:
+    volumes = [{"name": claim, "persistentVolumeClaim": {"claimName": claim}} for claim in claims]
+    return {"metadata": {"name": name, "namespace": "shop"}, "spec": {"nodeName": "cp2", "volumes": volumes}}
+
+
+def test_dead_node_names_its_stuck_pods_volumes_last_copies_and_the_restore(cluster, monkeypatch) -> None:
+    cluster.conditions = [{"type": "Ready", "status": "Unknown"}]
+    cluster.machines["cp2"] = machine_status.MachineStatus(problem="no route to host")
+    cluster.pods = [*(pod_on_cp2(f"agent-{number}") for number in range(30)), pod_on_cp2("db-0", "data")]
+    cluster.pvs = [bound_pv("data")]
+    (volume,) = listing.with_copies(
+        cluster.inventory, cluster.state, listing.Objects(cluster.pvs), NOW
+    ).volumes
+    copied = msgspec.structs.replace(volume, last_copy=listing.summarize(volume_copies.copy()))
+    assert "have no copy to restore" in cluster.status()[1] and "volumes restore" not in cluster.status()[1]
+    monkeypatch.setattr(listing, "with_copies", lambda *_: listing.Listing((copied,)))
+    text = cluster.status()[1]
+    assert f"PVC shop/data (stuck: pod db-0; last copy: {copied.last_copy})" in text
+    assert "`kubeforge volumes restore --node cp2`" in text and "Affects: pod shop/db-0; " in text
+    cluster.machines["cp2"] = machine_status.MachineStatus(down=("kubelet",))
+    assert "volumes restore" not in cluster.status()[1], "a machine that responds still has its volumes"
+
+
+def test_volumes_that_fill_a_disk_are_named_before_the_evictions(cluster, monkeypatch) -> None:
+    cluster.pvs = [bound_pv("small"), bound_pv("large")]
+    small, large = (pv["spec"]["csi"]["volumeHandle"] for pv in cluster.pvs)
+    sizes = {small: 1 << 20, large: 17 << 30}
+    monkeypatch.setattr(usage, "measure", lambda _, __, nodes: dict.fromkeys(nodes, sizes))
+    disk = usage.parse_disk([f"volume_disk={18 << 20} {3 << 20} 2 shared"])
+    cluster.machines["cp2"] = msgspec.structs.replace(cluster.machines["cp2"], volume_disk=disk)
+    assert "fill the disk" not in cluster.status()[1]
+    cluster.conditions.append({"type": "DiskPressure", "status": "True"})
+    worst = cluster.findings()[0]
+    assert worst["cause"] == "Local volumes fill the disk of cp2: they use 17.0 GiB, and 3.0 GiB is free."
+    assert worst["affects"][0].startswith("PVC shop/large uses 17.0 GiB, and requested ")
+
+
+def test_missing_mount_replaces_its_symptom_and_an_empty_directory_is_noticed(cluster: Cluster) -> None:
+    cluster.pvs, healthy = [bound_pv("data")], cluster.machines["cp2"]
+    mounts = missing_mounts.parse(["missing_mount=node-storage /srv/my data", "missing_mount=other /srv"])
+    cluster.machines["cp2"] = msgspec.structs.replace(healthy, down=("node-storage",), missing_mounts=mounts)
+    (error,) = [item for item in cluster.findings() if item["severity"] == "error"]
+    assert error["cause"] == "On cp2, /srv/my data is not mounted, and has the data of node-storage."
+    assert error["affects"] == ("PVC shop/data",) and "kubeforge ssh cp2 -- sudo mount " in error["remedy"]
+    empty = usage.parse_disk(["volume_disk=0 0 0 own"])
+    cluster.machines["cp2"] = msgspec.structs.replace(healthy, volume_disk=empty)
+    assert "on cp2 has none of its volumes. If its disk is not mounted" in cluster.status()[1]
+
+
+def test_stopped_service_comes_first_with_the_command_that_starts_it(cluster: Cluster) -> None:
+    cluster.conditions = [{"type": "Ready", "status": "False", "message": "container runtime is down"}]
+    cluster.machines["cp2"] = msgspec.structs.replace(cluster.machines["cp2"], down=("containerd",))
+    assert "`kubeforge ssh cp2 -- sudo systemctl start containerd`" in cluster.findings()[0]["remedy"]
+
+
+def test_users_broken_workload_is_shown_and_leaves_the_cluster_healthy(cluster: Cluster) -> None:
+    created = {"name": "web", "namespace": "shop", "creationTimestamp": YESTERDAY.isoformat()}
+    cluster.pods = [{"metadata": created, "spec": {"schedulerName": "other"}}]
+    healthy, text = cluster.status()
+    assert healthy and 'Pod web in the namespace shop waits for the scheduler "other"' in text
+
+
+def test_certificates_that_expire_soon_are_a_warning_unless_their_service_renews_them(cluster) -> None:
+    tomorrow = NOW + datetime.timedelta(days=1)
+    endings = (expiry_report.Expiry(tomorrow, "a.crt"), expiry_report.Expiry(tomorrow, "b.crt", renewed=True))
+    cluster.machines["cp1"] = msgspec.structs.replace(cluster.machines["cp1"], endings=endings)
+    healthy, text = cluster.status()
+    assert healthy and "Certificates expire soon: a.crt (2030-01-03)." in text

@@ -9,6 +9,7 @@ from prometheus_client import REGISTRY
 
 from control_plane.component_base.flags import UsageError
 from control_plane.lib.clock import FakeClock
+from control_plane.lib.files.disk_usage import DiskUsage
 from control_plane.node.kubelet import (
     config,
     ephemeral_storage_limits,
@@ -18,7 +19,6 @@ from control_plane.node.kubelet import (
     local_storage,
 )
 from control_plane.node.kubelet.cri.proto import api_pb2 as cri
-from control_plane.node.kubelet.local_storage import DiskUsage
 from tests.support import builders
 from tests.support.fake_runtime import FakeRuntime
 

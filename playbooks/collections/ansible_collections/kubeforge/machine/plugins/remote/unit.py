@@ -12,6 +12,7 @@ from ansible_collections.kubeforge.machine.plugins.remote import (
     command,
     health,
     kubelet_state,
+    mount_links,
     service_checks,
     systemd,
     undo,
@@ -149,6 +150,8 @@ def apply_unit_actions(params: dict[str, Any], actions: list[str], found: dict[s
         options = ("--root=/",) if changes_links else () if should_wait else ("--no-block",)
         if error := systemd.systemctl(action, *options, name):
             raise Failure(f"{error}\n{systemd.journal(name)}".strip())
+        if action == "enable":
+            mount_links.update(name)
 
 
 def restart_in_rollout(params: dict[str, Any], actions: list[str], found: dict[str, str]) -> None:
@@ -191,6 +194,8 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
     unit_properties = with_per_unit_daemon_reload(name, properties)
     if overrides_packaged_unit(properties, f"/etc/systemd/system/{name}.service"):
         properties["NeedDaemonReload"] = unit_properties["NeedDaemonReload"] = "yes"
+    if params["state"] == "started" and not mount_links.are_current(name):
+        properties["UnitFileState"] = "disabled"
     actions = plan_unit_actions(
         params["state"], properties, needed_restart_or_reload(params, unit_properties)
     )
