@@ -89,6 +89,7 @@ def collect_status(
         for finding in _without_pending_edits(findings, inventory, state)
         # Earlier releases had no schedule by default.
         if finding.check != "backup-schedule" or finding.machine not in backup_report.unchecked
+        if finding.machine not in statuses or finding.unit not in statuses[finding.machine].waiting_for_mount
     ]
     expiries = [expiry for machine in statuses.values() for expiry in machine.endings]
     has_known_cause = any(report.etcd_disk for report in services.values()) or bool(

@@ -132,9 +132,7 @@ def _machine_problems(machines: Mapping[str, machine_status.MachineStatus]) -> I
                 remedy=f"Start the machine or repair its network, and test it with `kubeforge ssh {name}`.",
             )
         sessions = [unit for unit in machine.down if unit.startswith(machine_status.BGP_PREFIX)]
-        # The driver starts by itself once its disk is mounted.
-        waiting = {"node-storage"} & {unit for mount in machine.missing_mounts for unit in mount.units}
-        if units := [unit for unit in machine.down if unit not in sessions and unit not in waiting]:
+        if units := [unit for unit in machine.down if unit not in (*sessions, *machine.waiting_for_mount)]:
             yield Problem(
                 cause=f"{', '.join(units)} {'are' if units[1:] else 'is'} not running on {name}.",
                 affects=affects,
@@ -207,8 +205,12 @@ def _addon_problems(status: Status) -> Iterator[Problem]:
         if not addon.problem:
             continue
         severity, cause = Severity.ERROR, f"Add-on {addon.name}: {addon.problem}."
+        remedy = "Run `kubeforge up`."
         if addon.source == report.BUILTIN_SOURCE:
-            if addon.name != "csi-driver" or addon.name in status.inventory.settings.upgrade.skip_checks:
+            is_driver = addon.name == "csi-driver"
+            command = "kubectl -n kube-system get pods" if is_driver else f"kubeforge logs -u {addon.name}"
+            remedy = f"See `{command}`."
+            if not is_driver or addon.name in status.inventory.settings.upgrade.skip_checks:
                 severity = Severity.NOTICE
             else:
                 cause = f"In the cloud, {functions.describe_failure(addon.name, addon.problem)}"
@@ -222,7 +224,7 @@ def _addon_problems(status: Status) -> Iterator[Problem]:
             )
         else:
             severity = Severity.NOTICE if addon.due else severity
-            yield from problems.from_texts([cause], severity, "inventory", remedy="Run `kubeforge up`.")
+            yield from problems.from_texts([cause], severity, "inventory", remedy=remedy)
 
 
 def _backup_problems(status: Status) -> Iterator[Problem]:

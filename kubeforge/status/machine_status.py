@@ -48,6 +48,11 @@ class MachineStatus(msgspec.Struct, frozen=True):
     missing_mounts: tuple[MissingMount, ...] = ()
     volume_disk: usage.Disk | None = None
 
+    @property
+    def waiting_for_mount(self) -> set[str]:
+        """The units that start by themselves once their disk is mounted."""
+        return {"node-storage"} & {unit for mount in self.missing_mounts for unit in mount.units}
+
 
 def read(inventory: model.Inventory, machine: model.Machine, state: states.ClusterState) -> MachineStatus:
     """Read a machine's status over SSH."""

@@ -30,6 +30,8 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     inventory["all"]["vars"]["kubelet"] = {"config": {"volumeStatsAggPeriod": "5s"}}
     inventory["all"]["vars"]["kubeforge"]["backup"] = {"volumes": True}
     single = Cluster(tmp_path_factory.mktemp("incidents"), "e2e-incidents", inventory)
+    environment = pytest.MonkeyPatch()
+    environment.setenv("KUBEFORGE_PASSPHRASE", "correct horse battery staple")
     try:
         single.up()
         spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "16Mi"}}}
@@ -48,6 +50,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         yield single
     finally:
         single.down()
+        environment.undo()
 
 
 @contextlib.contextmanager
@@ -136,13 +139,12 @@ def test_stopped_containerd_is_named_with_the_command_that_starts_it(cluster: Cl
 
 def test_missing_data_disk_is_named_and_the_driver_recovers_after_the_mount(cluster: Cluster) -> None:
     cluster.kubectl("delete", "pod", "db", "-n", "default")
-    # The disk is a directory that appears only after its mount has failed, and with it the driver.
+    # The disk is a symlink that leads nowhere until its mount has failed, and with it the driver.
     cluster.on(
         "node1",
-        f"systemctl stop node-storage && mv {_VOLUMES} /var/lib/late && mkdir {_VOLUMES} && "
-        f"echo '/var/lib/late/disk {_VOLUMES} none bind,nofail,x-systemd.requires=late.service' "
-        ">>/etc/fstab && mkdir /var/lib/late/disk && mv /var/lib/late/pvc-* /var/lib/late/disk && "
-        "systemctl daemon-reload && ! systemctl start node-storage",
+        f"systemctl stop node-storage && mv {_VOLUMES} /var/lib/data && mkdir {_VOLUMES} && "
+        f"ln -s /nowhere/disk /var/lib/disk && echo '/var/lib/disk {_VOLUMES} none bind,nofail' >>/etc/fstab "
+        "&& systemctl daemon-reload && ! systemctl start node-storage && ln -sfn /var/lib/data /var/lib/disk",
     )
     assert f"node1: {_VOLUMES} is not mounted" in cluster.kubeforge("doctor", expect=4).stderr
     worst = worst_problem(cluster)

@@ -352,7 +352,7 @@ def test_unready_chart_reports_reason(site: InventoryDirectory, chart: dict[str,
 def _crashing(name: str) -> dict[str, Any]:
     workload = _workload("Deployment", name)
     workload["spec"]["template"]["metadata"]["annotations"] = {
-        "simulation.kubeforge.io/behaviour": "run=1s,exit=3",
+        "simulation.kubeforge.io/behaviour": "ready=60s,run=1s,exit=3",
         "simulation.kubeforge.io/logs": "starting\n\x1b[2Jno DATABASE_URL\n",
     }
     return workload

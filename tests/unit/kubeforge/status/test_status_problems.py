@@ -286,6 +286,7 @@ def test_missing_mount_replaces_its_symptom_and_an_empty_directory_is_noticed(cl
     cluster.pvs, healthy = [bound_pv("data")], cluster.machines["cp2"]
     mounts = missing_mounts.parse(["missing_mount=node-storage /srv/my data", "missing_mount=other /srv"])
     cluster.machines["cp2"] = msgspec.structs.replace(healthy, down=("node-storage",), missing_mounts=mounts)
+    cluster.services["cp2"] = service_health.Report(features={"local-volumes": "No such file or directory"})
     (error,) = [item for item in cluster.findings() if item["severity"] == "error"]
     assert error["cause"] == "On cp2, /srv/my data is not mounted, and has the data of node-storage."
     assert error["affects"] == ("PVC shop/data",) and "kubeforge ssh cp2 -- sudo mount " in error["remedy"]
