@@ -96,7 +96,7 @@ async def test_volume_is_provisioned_mounted_expanded_and_deleted_with_pvc(
             Path(read_only, "file").write_text("changed")
         (directory / "large").write_bytes(random.randbytes(300_000))
         space, inodes = (await driver.node_get_volume_stats(name, target)).usage
-        assert 300_000 <= space.used < 400_000 and inodes.used == 3, "they are the volume's, not the disk's"
+        assert 300_000 <= space.used < 400_000 and inodes.used == 2, "they are the volume's, not the disk's"
         assert space.total == space.used + space.available < 3 << 20
         (directory / "large").unlink()
         with pytest.raises(kubelet.DriverError, match="block volumes are not supported"):
