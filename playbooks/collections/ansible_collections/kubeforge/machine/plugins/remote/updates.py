@@ -135,6 +135,17 @@ def restart_unit(name: str) -> None:
         raise Failure(f"{error}\n{systemd.journal(name)}".strip())
 
 
+def _upgrade(names: list[str]) -> None:
+    """apt marks a package that it is asked for as manually installed, so it would never be removed."""
+    automatic = _run("apt-mark", "showauto", *names).stdout.split()
+    with packages.transaction([]):
+        try:
+            packages.install(names, *UPGRADE)
+        finally:
+            if automatic:
+                _run("apt-mark", "auto", *automatic)
+
+
 def _refresh_lists() -> str:
     """Return why the lists could not be updated, if so. By default, apt ignores an unreachable mirror."""
     try:
@@ -184,8 +195,7 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
     if report["updates"] and not check:
         if report["loaded_at_boot"]:
             running_code.request_reboot()  # A new build of a kernel can have the name of the running one.
-        with packages.transaction([]):
-            packages.install([name for name, item in report["updates"].items() if item["old"]], *UPGRADE)
+        _upgrade([name for name, item in report["updates"].items() if item["old"]])
     if report["restarts"] and not check:
         for name in report["restarts"]:
             restart_unit(name)
