@@ -80,7 +80,7 @@ def worst_problem(cluster: Cluster) -> Object:
         print(cluster.kubeforge("status", expect=8).stdout)
         worst = findings(cluster, expect=8)[0]
         shown = eventually(lambda: fetch("data"), lambda data: data["machines"], what="the machines")
-    assert (shown["attention"][0]["text"], shown["attention"][0]["remedy"]) == (
+    assert (shown["problems"][0]["cause"], shown["problems"][0]["remedy"]) == (
         worst["cause"],
         worst["remedy"],
     )
@@ -116,7 +116,7 @@ def test_dashboard_shows_machines_drift_backups_volumes_and_certificates(cluster
     assert "Insufficient cpu" in reasons["node1"]
     causes = [item["cause"] for item in findings(cluster, expect=0)]
     assert causes[0].startswith("Pod large in the namespace default cannot be scheduled")
-    assert [item["text"] for item in data["attention"]] == causes
+    assert [item["cause"] for item in data["problems"]] == causes
 
 
 def test_list_and_metrics_have_the_volumes_own_usage(cluster: Cluster) -> None:

@@ -3,13 +3,11 @@
 The tests share one cluster, and each continues where the one before has left it.
 """
 
-import contextlib
 import functools
 import json
 import re
 import subprocess
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -18,7 +16,7 @@ import yaml
 from kubeforge.providers.local import network
 from kubeforge.state import encryption
 from tests.e2e.cluster import Cluster, copy_inventory, eventually, kubeforge_command
-from tests.support import browser, dashboards, egress, minio, releases
+from tests.support import egress, minio, releases
 from tests.volumes import database
 
 NAME, PREFIX = "volumes", "10.90.47"
@@ -113,32 +111,6 @@ def test_scheduled_copy_is_crash_consistent_and_workers_get_no_credentials(
             lambda processes: not re.search("volume-store|volume-backup|restic", processes),
             what="the exit of the idle services",
         )
-
-
-def test_dashboard_shows_machines_drift_backups_volumes_and_certificates(
-    cluster: Cluster, tmp_path: Path
-) -> None:
-    unit = "/etc/systemd/system/kubelet.service"
-    command = [*kubeforge_command(), "dashboard", "--no-browser", "-i", str(cluster.inventory)]
-    with contextlib.ExitStack() as stack:
-        cluster.on("w1", f"sed -i '$a # drift' {unit}")
-        stack.callback(cluster.on, "w1", f"sed -i '$d' {unit}")
-        server = stack.enter_context(subprocess.Popen(command, stdout=subprocess.PIPE, text=True))
-        stack.callback(server.terminate)
-        view = stack.enter_context(contextlib.closing(browser.Browser(tmp_path)))
-        dashboards.load_page(view, server.stdout.readline().split()[-1])
-        eventually(lambda: view.text("#state"), lambda text: text == "live", seconds=180, what="all sources")
-        assert len(re.findall(r"\d+ active", dashboards.show(view, "nodes"))) == len(cluster.addresses)
-        assert "apiserver" in dashboards.show(view, "maintenance")
-        assert f"s3://{minio.BUCKET}/test" in view.text("dl")
-        volume = view.text('[aria-label="Volume backups"] tbody')
-        assert database.PVC in volume and "yes" in volume
-        assert "match the inventory" in dashboards.show(view, "inventory")
-        view.activate("button", "Compare all machines")
-        eventually(
-            lambda: view.text("main"), lambda text: "applies the" in text, seconds=300, what="the drift"
-        )
-        assert "-# drift" in view.run("document.querySelector('main').textContent")
 
 
 @pytest.mark.long

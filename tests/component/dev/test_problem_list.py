@@ -48,7 +48,7 @@ async def test_status_and_the_dashboard_name_the_same_causes(monkeypatch) -> Non
         async def shown() -> dict:
             while True:
                 data = json.loads(view.snapshot_json())
-                texts = [item["text"] for item in data["attention"]]
+                texts = [item["cause"] for item in data["problems"]]
                 is_complete = len(texts) == len(_EXPECTED) and len(data["reasons"]["everywhere"]) == 2
                 if is_complete and all(map(str.startswith, texts, _EXPECTED)):
                     return data
@@ -61,7 +61,7 @@ async def test_status_and_the_dashboard_name_the_same_causes(monkeypatch) -> Non
             objects = await cluster_objects.read(api, (await api.list(resources.NODES)).items)
             data = await shown()
     found = diagnosis.find_problems(objects, datetime.datetime.now(datetime.UTC))
-    assert [problem.cause for problem in found] == [item["text"] for item in data["attention"]]
+    assert [problem.cause for problem in found] == [item["cause"] for item in data["problems"]]
     assert "violates PodSecurity" in found[0].cause and diagnosis.is_healthy(found)
     assert "healthy" not in [pod["metadata"]["name"] for pod in objects.pods]
     assert not data["reasons"]["nodes"], "no node is said to fit a pod that the scheduler does not try"
