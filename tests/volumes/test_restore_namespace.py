@@ -185,6 +185,7 @@ def test_proofs_find_a_flipped_bit_and_a_lost_key_and_the_webhook_hears_once(clu
     subjects = ["proof of the backup on node1", "proof of the copies of"]
     with receiving(f"{PREFIX}.1") as receiver:
         set_notifications({"webhook_url": receiver.url})
+        start("cluster-backup")  # The first one has no Secret.
         cluster.kubeforge("volumes backup", seconds=600)
         start("kubeforge-volume-proof")
         assert cluster.kubeforge("status").returncode == 0 and messages() == []
@@ -205,6 +206,7 @@ def test_proofs_find_a_flipped_bit_and_a_lost_key_and_the_webhook_hears_once(clu
         cluster.on(
             "node1", f"cp -p {keys} /root/keys && sed -i -E 's|[A-Za-z0-9+/]{{43}}=|{other_key}|' {keys}"
         )
+        assert other_key in cluster.on("node1", f"cat {keys}")
         start("kubeforge-backup-proof")
         status = cluster.kubeforge("status", expect=8).stdout
         assert "decrypts" in status and "data-db-0" in status, status
