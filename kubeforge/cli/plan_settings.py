@@ -9,6 +9,7 @@ from typing import Any
 
 import msgspec
 
+from kubeforge import vault_values
 from kubeforge.config import families
 from kubeforge.inventory import applied
 from kubeforge.inventory.model import Inventory
@@ -113,4 +114,6 @@ def _text(value: object, shown: Any) -> str | None:
     if isinstance(value, families.Networks):
         return str(value)
     text = shown if isinstance(shown, str) and shown else json.dumps(shown, default=str)
-    return None if safe_values.MASK in text or len(text) > _MOST_CHARACTERS else text
+    # A value from a vault also hides the one that it replaces.
+    is_secret = safe_values.MASK in text or vault_values.hide(text) != text
+    return None if is_secret or len(text) > _MOST_CHARACTERS else text

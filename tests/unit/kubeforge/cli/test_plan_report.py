@@ -5,6 +5,7 @@ import json
 import markdown_it
 import pytest
 
+from kubeforge import vault_values
 from kubeforge.change.plan import Plan, Planned
 from kubeforge.change.step import Action, Change, Item
 from kubeforge.cli import plan_markdown, plan_settings
@@ -97,7 +98,7 @@ def test_settings_show_safe_values_and_never_an_old_or_new_password(inventory_wi
     def settings(password, number):
         chart = {"name": "web", "repository": "https://charts.example.com", "version": f"1.{number}.0"}
         return {
-            "registries": {"registry.example.com": {"username": "ci", "password": password}},
+            "registries": {"registry.example.com": {"username": f"{password}-user", "password": password}},
             "addons": [{"name": "web", "chart": chart | {"values": {"pin": 1230 + number, "a": password}}}],
             "component_flags": {"kubelet": {"v": number}},
         }
@@ -110,6 +111,7 @@ def test_settings_show_safe_values_and_never_an_old_or_new_password(inventory_wi
         pod_cidr="10.9.0.0/16",
         **settings("new-secret", 3),
     )
+    vault_values.add(["new-secret-user"])
     text = "\n".join(plan_settings.changes(edited, state))
     for line in (
         "gateway.enabled: false -> true",
