@@ -38,6 +38,7 @@ class Item(msgspec.Struct, frozen=True):
     """One thing that is done on a `machine`, or else to the cluster. `diff` has a file's changed lines.
 
     Where there can be many, the `action` and its `subject` are also values, such as "restart" and "kubelet".
+    The subject of an API object, which has an `object_kind`, is its add-on.
     """
 
     kind: Kind
@@ -46,6 +47,7 @@ class Item(msgspec.Struct, frozen=True):
     diff: str = ""
     action: str = ""
     subject: str = ""
+    object_kind: str = ""
 
 
 class Change(msgspec.Struct, frozen=True, kw_only=True):

@@ -20,7 +20,17 @@ _STYLES = {"+": "green", "-": "red", "@": "cyan"}
 _MOST_NAMED = 3
 """More items of one sort are counted."""
 _COUNTED_ACTIONS = ("create", "update", "join", "label")
-"""What else happens to objects, such as a deletion, is always named."""
+_NAMED_DELETIONS = (
+    "CustomResourceDefinition",
+    "Namespace",
+    "Node",
+    "PersistentVolume",
+    "PersistentVolumeClaim",
+    "Release",
+    "Secret",
+    "StatefulSet",
+)
+"""These kinds hold data, or take other objects with them."""
 _NOUNS: dict[Kind, str] = {"firewall": "firewall rule", "image": "image", "other": "other change"}
 
 
@@ -182,10 +192,17 @@ def _objects(kind: Kind, items: Sequence[Item]) -> Iterator[Row]:
     for addon, own in _grouped(items, lambda item: item.subject).items():
         minor = [item for item in own if item.action in _COUNTED_ACTIONS and not _problems(item)]
         minor = minor if len(minor) > _MOST_NAMED else []
-        yield from _named(item for item in own if item not in minor)
+        deleted = [it for it in own if it.action == "delete" and it.object_kind not in _NAMED_DELETIONS]
+        deleted = deleted if len(deleted) > _MOST_NAMED else []
+        counted, prefix = {*minor, *deleted}, f"{addon}: " if addon else ""
+        yield from _named(item for item in own if item not in counted)
+        if deleted:
+            kinds = _grouped(deleted, lambda item: item.object_kind)
+            listed = ", ".join(f"{name} ({len(group)})" for name, group in kinds.items())
+            yield Row(kind, f"{prefix}delete {len(deleted)} objects: {listed}")
         groups = _grouped(minor, lambda item: item.action)
         if counts := [f"{action} {pluralize(len(group), 'object')}" for action, group in groups.items()]:
-            yield Row(kind, f"{f'{addon}: ' if addon else ''}{', '.join(counts)}")
+            yield Row(kind, f"{prefix}{', '.join(counts)}")
 
 
 def _named(items: Iterable[Item]) -> list[Row]:

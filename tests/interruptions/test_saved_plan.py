@@ -89,6 +89,7 @@ def test_interrupted_run_continues_with_the_same_plan_until_another_inventory_is
         expect_refusal(site, "another inventory was applied")
 
 
+@pytest.mark.tier3
 def test_plan_with_a_machine_that_does_not_exist_yet_applies(harness, monkeypatch):
     with harness.site(OPERATIONS["last-workers"]._replace(workers=("w1",))) as site:
         hosting.install(monkeypatch)

@@ -61,7 +61,14 @@ def describe(observed: Observed, *, is_migrated: bool) -> list[Item]:
     request = observed.request
     later = {it.name for it in request.addons} - {it.name for it in request.addons_of(observed.inventory)}
     return [
-        Item("add-on", f"{name}: {change.action} {change.key}", "", change.diff, change.action, name)
+        Item(
+            "add-on",
+            f"{name}: {change.action} {change.key}",
+            diff=change.diff,
+            action=change.action,
+            subject=name,
+            object_kind=change.key.kind,
+        )
         for name, change in observed.objects.addons
         if (name in later) == is_migrated
     ]

@@ -88,4 +88,11 @@ def _describe(change: builtin_objects.Change) -> Item:
         diff = addon_objects.redacted_diff(
             change.before, apply_merge_patch(change.before or {}, change.patch)
         )
-    return Item("add-on" if change.addon else "object", text, "", diff, change.action, change.addon)
+    return Item(
+        "add-on" if change.addon else "object",
+        text,
+        diff=diff,
+        action=change.action,
+        subject=change.addon,
+        object_kind=change.name.partition(" ")[0],
+    )

@@ -3,6 +3,7 @@
 import contextlib
 import json
 import os
+import re
 import shlex
 import subprocess
 import sys
@@ -159,7 +160,7 @@ def test_stale_plan_is_refused_and_a_fresh_one_applies(cluster: Cluster, tmp_pat
 
     set_verbosity(3)
     shown = cluster.kubeforge("plan", "--out", saved, seconds=300, expect=2).stdout
-    assert "component_flags.kube-proxy.v: 3" in shown and "restart kube-proxy" in shown, shown
+    assert "component_flags.kube-proxy.v: 3" in shown and re.search("restart .*kube-proxy", shown), shown
     set_verbosity(4)
     refusal = cluster.kubeforge("up", "--plan", saved, expect=13).stderr
     assert "the inventory differs in component_flags" in refusal

@@ -51,7 +51,10 @@ def test_summary_groups_machines_counts_objects_and_names_deletions_and_failures
         Item("add-on", f"web: create ConfigMap shop/c{number}", action="create", subject="web")
         for number in range(50)
     ]
-    items.append(Item("add-on", "web: delete Secret shop/old", action="delete", subject="web"))
+    items += [
+        Item("add-on", f"web: delete {kind} shop/old{number}", "", "", "delete", "web", kind)
+        for number, kind in enumerate(["Secret", *["Service"] * 20])
+    ]
     items.append(Item("add-on", "db: upgrade Release shop/db", "", "! no such chart", "upgrade", "db"))
     for name in ("cp1", *WORKERS):
         items.append(Item("file", "/var/lib/kubelet/config.yaml", name, f"+name: {name}"))
@@ -61,7 +64,7 @@ def test_summary_groups_machines_counts_objects_and_names_deletions_and_failures
     assert "all 31 machines\n  file        config.yaml\n  service     restart kubelet, gateway\n" in text
     for expected in ("web: create 50 objects", "delete Secret shop/old", "! no such chart", "w2\n  package"):
         assert expected in text
-    assert len(text.splitlines()) < 25
+    assert "web: delete 20 objects: Service (20)" in text and len(text.splitlines()) < 25
     assert "+name: w7" in text_of(report, True) and "shop/c49" in text_of(report, False)
     assert "+name" not in text_of(report, False)
 
