@@ -9,7 +9,13 @@ from control_plane.api.meta import GroupVersionKind, Object
 from control_plane.apiserver.registry.generic import GenericRegistry, copy_old_field
 from control_plane.apiserver.registry.interface import Reply, Validating
 from control_plane.apiserver.registry.subresources.base import SUCCESS, BaseRegistry
-from control_plane.apiserver.registry.validation import common, pod_resize, pod_updates
+from control_plane.apiserver.registry.validation import (
+    common,
+    objectmeta,
+    pod_annotations,
+    pod_resize,
+    pod_updates,
+)
 from control_plane.apiserver.request import RequestContext
 from control_plane.apiserver.storage.interface import NotFound
 
@@ -20,7 +26,7 @@ BINDING = GroupVersionKind("", "v1", "Binding")
 
 
 def _check_binding(binding: Object, name: str) -> None:
-    """Validates a Binding. As upstream, an invalid target is a 500 without a reason."""
+    """Validates a Binding. As upstream, an invalid one is a 500 without a reason."""
     target = binding.get("target") or {}
     field_errors: list[FieldError] = []
     if target.get("kind") not in (None, "", "Node"):
@@ -29,6 +35,9 @@ def _check_binding(binding: Object, name: str) -> None:
         field_errors.append(errors.field_required("target.name"))
     elif not field_errors:
         common.validate_dns_subdomain(target["name"], "target.name", field_errors)
+    metadata = binding.get("metadata") or {}
+    objectmeta.validate_annotations(metadata.get("annotations"), "metadata.annotations", field_errors)
+    objectmeta.validate_labels(metadata.get("labels"), "metadata.labels", field_errors)
     if field_errors:
         error_list = ", ".join(map(str, field_errors))
         raise StatusError(500, "", error_list if len(field_errors) == 1 else f"[{error_list}]")
@@ -78,12 +87,18 @@ def assign_pod_to_node(pod: Object, binding: Object, now: str) -> Object:
         conditions.append(scheduled_condition)
     elif conditions[position].get("status") != "True":
         conditions[position] = scheduled_condition
-    return {
+    bound_pod = {
         **pod,
         "metadata": new_metadata,
         "spec": {**spec, "nodeName": node},
         "status": {**status, "conditions": conditions},
     }
+    if annotations:
+        field_errors = pod_annotations.validate_update(bound_pod, pod)
+        objectmeta.validate_annotations(new_metadata["annotations"], "metadata.annotations", field_errors)
+        if field_errors:
+            raise errors.invalid("Binding", "", field_errors)
+    return bound_pod
 
 
 class BindingRegistry(BaseRegistry):
