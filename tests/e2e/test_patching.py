@@ -4,6 +4,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from kubeforge import fan_out
 from tests.e2e import killing
 from tests.e2e.cluster import ROLLOUT_SECONDS, Cluster, copy_inventory, eventually, service, web_deployment
 from tests.e2e.traffic import Traffic
@@ -12,8 +13,8 @@ NAMESPACE, ADDRESS = "shop", "10.85.0.100"
 _COUNT_BOOTS = ": >/var/log/boots; echo 'w+! /var/log/boots - - - - x' >/etc/tmpfiles.d/boots.conf"
 _DOWNGRADE = """
 apt-get update -qq
-oldest=$(apt-cache madison libssl3 | tail -n 1 | cut -d'|' -f2 | tr -d ' ')
-apt-get install -y -qq --allow-downgrades libssl3=$oldest openssl=$oldest
+version=$(apt-cache madison libssl3 | grep ' bookworm/main' | cut -d'|' -f2 | tr -d ' ')
+apt-get install -y -qq --no-remove --allow-downgrades libssl3=$version openssl=$version
 """
 
 
@@ -33,8 +34,8 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         cluster.apply(web, service("web", type="LoadBalancer"), namespace=NAMESPACE)
         cluster.kubectl("-n", NAMESPACE, "rollout", "status", "deployment/web", "--timeout=90s", seconds=100)
         eventually(lambda: ADDRESS in cluster.kubectl("-n", NAMESPACE, "get", "services"), what="an address")
-        for name in cluster.addresses:
-            cluster.on(name, f"set -e; {_COUNT_BOOTS}; {_DOWNGRADE}", seconds=180)
+        script = f"set -e; {_COUNT_BOOTS}; {_DOWNGRADE}"
+        fan_out.run(lambda name: cluster.on(name, script, seconds=300), cluster.addresses)
         yield cluster
     finally:
         cluster.down()
@@ -51,9 +52,8 @@ def test_interrupted_patching_and_a_reboot_fail_no_request_to_a_service(cluster:
     plan = kubeforge(cluster, "plan", "--packages=security", expect=2)
     assert "libssl3" in plan and "reboot, because" in plan
     with Traffic(cluster.kubeconfig, NAMESPACE, ADDRESS, 80, writes=8, questions=20) as traffic:
-        killing.kill_at_random_step(
-            cluster, "up", "--packages=security", steps=1, after="cp2 is shutting down"
-        )
+        killing.kill_at_random_step(cluster, "up", "--packages=security", steps=1, after="os_updates: cp2 ")
+        eventually(lambda: cluster.init_pid("cp2") == 0, seconds=180, what="the shutdown of cp2")
         kubeforge(cluster, "up", "--packages=security")
         kubeforge(cluster, "reboot", "w1", "--yes")
     print(f"{traffic.response_count} responses, unanswered: {traffic.unanswered}")
