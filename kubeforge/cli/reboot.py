@@ -44,8 +44,10 @@ def reboot(
     interrupted, the same command continues."""
     try:
         seconds = decode.parse_duration(timeout).total_seconds()
-    except ValueError as error:
+    except (ValueError, OverflowError) as error:
         raise typer.BadParameter(str(error), param_hint="--timeout") from error
+    if not seconds:
+        raise typer.BadParameter("no machine comes back at once; write it like 15m", param_hint="--timeout")
     if cancel and (names or needed):
         raise errors.UsageError("--cancel cannot be combined with machines or --needed")
     cluster_inventory, state = common.open_cluster(inventory)

@@ -66,8 +66,9 @@ def begun(state: states.ClusterState) -> dict[str, journal.Boot]:
 def read_working_units(
     inventory: model.Inventory, state: states.ClusterState, names: Collection[str]
 ) -> dict[str, list[str]]:
+    """Machines that cannot be checked are left out."""
     reports = service_health.read_service_reports(inventory, list(names), state, functions.Request())
-    return {name: redundancy.working_units(report) for name, report in reports.items()}
+    return {name: redundancy.working_units(report) for name, report in reports.items() if not report.error}
 
 
 class Rebooter:
@@ -191,7 +192,9 @@ class Rebooter:
         return {
             name: journal.Boot(
                 identity=identity,
-                units=tuple(working[name]),
+                units=tuple(
+                    working.get(name, service_health.required_units(self.inventory, self._machines[name]))
+                ),
                 heartbeat="" if name in health.not_ready else health.heartbeats.get(name, ""),
                 pods={meta.uid_of(pod): _containers(pod) for pod in pods[name] if controllers.is_ready(pod)},
             )

@@ -7,7 +7,7 @@ from kubeforge.health import service_health
 from kubeforge.inventory import model
 
 type Working = Mapping[str, Collection[str]]
-"""The units that do their job, by machine."""
+"""The units that do their job, by machine. One that could not be checked is missing."""
 
 
 class Duty(NamedTuple):
@@ -64,7 +64,8 @@ def problems(
     for duty in duties_of(inventory, name):
         others = [other for other in duty.machines if other != name]
         failed = [other for other in others if other not in repaired and not duty.is_done_by(other, working)]
-        if duty.is_done_by(name, working) and len(others) >= duty.needed > len(others) - len(failed):
+        may_do_it = name not in working or duty.is_done_by(name, working)
+        if may_do_it and len(others) >= duty.needed > len(others) - len(failed):
             yield (
                 f"{name} cannot be rebooted: {duty.loss}, because {' or '.join(duty.units)} does not work "
                 f"on {', '.join(failed)}"

@@ -8,8 +8,9 @@ import typer
 from kubeforge.cli import main
 from kubeforge.commands import observation, reboot
 from kubeforge.commands.steps import os_updates
+from kubeforge.health import service_health
 from kubeforge.inventory import load
-from kubeforge.rollout import boots
+from kubeforge.rollout import boots, reboots, redundancy
 from kubeforge.rollout.machine_updates import Report, Versions
 from kubeforge.ssh import shell
 from kubeforge.status import waiting_updates
@@ -49,6 +50,24 @@ def plan_reboot(inventory, names, *, failed=None, named=(), **observed):
 def test_reboot_is_refused_if_the_other_machines_cannot_take_over(inventory, name, failed, expected):
     refusals = plan_reboot(inventory, [name], failed=failed).refusals
     assert [expected in item.error.message for item in refusals] == [True] * bool(expected)
+
+
+def test_machine_that_cannot_be_checked_may_still_hold_the_quorum(inventory, monkeypatch):
+    healthy = service_health.Report(services=dict.fromkeys(UNITS, service_health.Service()))
+    reports = {"cp1": service_health.Report(error="timed out"), "cp2": healthy, "cp3": healthy}
+    monkeypatch.setattr(service_health, "read_service_reports", lambda *arguments: reports)
+    assert not list(
+        redundancy.problems(inventory, "cp1", reboots.read_working_units(inventory, None, reports))
+    )
+    reports["cp2"] = service_health.Report(error="no route to host")
+    [problem] = redundancy.problems(inventory, "cp1", reboots.read_working_units(inventory, None, reports))
+    assert "etcd would lose its quorum" in problem
+
+
+@pytest.mark.parametrize("timeout", ["0s", "15", f"{10**20}d"])
+def test_unusable_timeout_is_rejected_before_any_reboot(timeout, capsys):
+    assert main.run(["reboot", "--yes", "--timeout", timeout, "-i", "missing.yml"])
+    assert "--timeout" in capsys.readouterr().err
 
 
 def test_interrupted_and_failed_machines_go_first(inventory):
