@@ -69,7 +69,8 @@ def _differences(path: str, old: object, new: object, old_shown: Any, new_shown:
         yield f"{path}: changed" if None in texts else f"{path}: {texts[0]} -> {texts[1]}"
         return
     for name in before | after:
-        inner = f"{path}.{name}" if path else name
+        shown_name = safe_values.Filter().filter_key(name)  # A key can be a URL with a password.
+        inner = f"{path}.{shown_name}" if path else shown_name
         if name in before and name in after:
             yield from _differences(inner, before[name][0], after[name][0], before[name][1], after[name][1])
             continue
@@ -90,8 +91,7 @@ def _parts(value: Any, shown: Any) -> dict[str, tuple[Any, Any]] | None:
     if isinstance(value, msgspec.Struct):
         items = {field.encode_name: getattr(value, field.name) for field in msgspec.structs.fields(value)}
     elif isinstance(value, Mapping):
-        # A key can be a URL with a password.
-        items = dict(zip(map(str, shown if _has_all(shown, value) else value), value.values(), strict=True))
+        items = {str(key): child for key, child in value.items()}
     elif isinstance(value, tuple) and all(hasattr(item, "name") for item in value) and _is_named(shown):
         items = {item.name: item for item in value}
     else:

@@ -122,13 +122,13 @@ class Filter:
         if name == "values" or SECRET_KEY.search(name):
             return self.mask_value(value)
         if isinstance(value, Mapping):
-            return {self._filter_key(key): self.filter_data(child, str(key)) for key, child in value.items()}
+            return {self.filter_key(key): self.filter_data(child, str(key)) for key, child in value.items()}
         if isinstance(value, (list, tuple)):
             return [self.filter_data(child, name) for child in value]
         is_small = isinstance(value, (int, float)) and abs(value) <= _LARGEST_NUMBER
         return value if is_small else self.mask_value(value)
 
-    def _filter_key(self, key: object) -> str:
+    def filter_key(self, key: object) -> str:
         return self.filter_text("", str(key)) if "://" in str(key) else str(key)
 
     def filter_settings(self, value: Any, name: str = "") -> Any:
@@ -145,7 +145,7 @@ class Filter:
         if isinstance(value, str):
             return self._filter_string_value(name, value, is_listed=name in _SAFE_SETTINGS)
         if isinstance(value, Mapping):
-            return {self._filter_key(key): self.filter_settings(child, name) for key, child in value.items()}
+            return {self.filter_key(key): self.filter_settings(child, name) for key, child in value.items()}
         if isinstance(value, (list, tuple)):
             return [self.filter_settings(child, name) for child in value]
         return value if value is None or isinstance(value, (int, float)) else str(value)

@@ -130,6 +130,20 @@ def test_settings_show_safe_values_and_never_an_old_or_new_password(inventory_wi
     assert "secret" not in text and "123" not in text and "variables" not in text
 
 
+def test_password_in_a_key_of_chart_values_is_not_shown(inventory_with, tmp_path):
+    def with_upstreams(*urls):
+        chart = {"name": "web", "repository": "https://charts.example.com", "version": "1.0.0"}
+        values = {"upstreams": dict.fromkeys(urls, 1)}
+        return inventory_with(addons=[{"name": "web", "chart": chart | {"values": values}}])
+
+    state = states.ClusterState(tmp_path / "state")
+    applied.begin(state, with_upstreams("amqp://app:old-secret@mq"))
+    assert plan_settings.changes(with_upstreams("amqp://app:new-secret@mq"), state) == [
+        "addons.web.chart.values.upstreams.amqp://REDACTED@mq: removed",
+        "addons.web.chart.values.upstreams.amqp://REDACTED@mq: added",
+    ]
+
+
 def test_firewall_shows_only_the_rules_that_change(inventory_with):
     inventory = inventory_with()
 
