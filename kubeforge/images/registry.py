@@ -55,10 +55,14 @@ class _Repository:
         self._query = "" if is_origin else f"?ns={origin}"
         self._schemes = ("https://", "http://") if self.url.startswith("http://") else ("https://",)
         self._scope = f"repository:{path}:pull"
+        # Without verified TLS, anybody on the way could redirect to another registry, and pose as it.
+        is_verified = self.url.startswith("https://") and not host["skip_verify"]
+        insecure = {address, *(name for name, registry in settings.items() if registry.insecure)}
         self._logins = {
             login["host"]: "Basic "
             + base64.b64encode("{username}:{password}".format(**login).encode()).decode()
             for login in registries.registry_credentials(settings)
+            if is_verified or login["host"] in insecure
         }
         self._authorizations: dict[str, str] = {}
         context = tls_trust.client_context()

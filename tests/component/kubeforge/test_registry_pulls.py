@@ -122,8 +122,20 @@ def test_token_is_requested_for_what_the_challenge_names(hub, tmp_path, monkeypa
     hub.scope = "repository:cache/team/app:pull"
     hub.settings["docker.io"] = RegistrySettings(mirrors=(mirror.format(hub.server_port),), fallback=False)
     hub.settings[f"localhost:{hub.server_port}"] = RegistrySettings(username="other", password="host")
+    hub.settings[f"127.0.0.1:{hub.server_port}"] = RegistrySettings(
+        username="ci", password="secret", insecure=True
+    )
     registry.pull("docker.io/team/app:1", ["amd64"], hub.settings, tmp_path / "app.tar")
     assert sum(path.startswith("/token") for path in hub.paths) == 1
+
+
+def test_plain_mirror_cannot_have_another_registrys_password_sent_without_tls(hub, tmp_path, monkeypatch):
+    monkeypatch.setenv("no_proxy", "127.0.0.1,localhost")
+    hub.settings["docker.io"] = RegistrySettings(
+        mirrors=(f"http://localhost:{hub.server_port}",), fallback=False
+    )
+    with pytest.raises(registry.PullError, match="401"):
+        registry.pull("docker.io/team/app:1", ["amd64"], hub.settings, tmp_path / "app.tar")
 
 
 @pytest.mark.parametrize(
