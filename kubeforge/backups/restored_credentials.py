@@ -18,6 +18,7 @@ from kubeforge.backups.carry import datasets
 
 _USERS: Final = f"{restored_access.CONFIG_MAPS}kubeforge-user-"
 _TRUSTED_CAS: Final = f"{restored_access.CONFIG_MAPS}extension-apiserver-authentication"
+_ROLE_BINDINGS: Final = "/registry/rolebindings/"
 _CSRS: Final = "/registry/certificatesigningrequests/"
 _MAX_NAMED_USERS: Final = 20
 
@@ -73,8 +74,12 @@ def withhold_revoked(
     for key in sorted(backup.all_keys):
         record, live = backup.objects.get(key), present.values.get(key)
         if key.startswith(_USERS):
-            # A certificate works without its record, which only shows that it exists.
-            if record and (record.get("data") or {}).get("type") == "certificate":
+            # A certificate works without its record, which only shows that it exists, and its role.
+            if (data := (record or {}).get("data") or {}).get("type") == "certificate":
+                if data.get("role") and not ((present.get(key) or {}).get("data") or {}).get("role"):
+                    changes[f"{_ROLE_BINDINGS}{data.get('namespace')}/{key.rpartition('/')[2]}"] = None
+                    changes |= {key: live} if live else {}
+                    users |= set() if live else {str(data.get("user"))}
                 continue
             if not (record and meta.uid_of(record) == meta.uid_of(present.get(key) or {})):
                 changes[key] = live

@@ -177,7 +177,8 @@ def _revoke_user_kubeconfigs(
         raise errors.UsageError(
             f"{user} has a client certificate, which cannot be revoked and is valid until "
             f"{_format_local_time(max(expiries))}; {count} tokens were revoked",
-            hint="remove the role bindings of the user and its groups, or run: kubeforge rotate ca",
+            hint="it has lost any --role; remove the other role bindings of the user and its groups, or run: "
+            "kubeforge rotate ca",
         )
     if not count:
         raise errors.UsageError(

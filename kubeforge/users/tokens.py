@@ -254,6 +254,8 @@ async def revoke_credentials(api: rest.Client, user: str, now: datetime.datetime
             await _delete_record(api, credential)
         elif credential.role:
             await _delete(api, api_resources.ROLE_BINDINGS, credential.record, credential.namespace)
+            without_role = {"data": {"namespace": None, "role": None}}
+            await api.patch(api_resources.CONFIG_MAPS, credential.record, without_role, NAMESPACE)
     return sum(not credential.is_certificate for credential in credentials)
 
 

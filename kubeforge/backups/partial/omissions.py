@@ -88,6 +88,8 @@ def _credential_reason(key: Key, obj: Object, existing: Collection[Key]) -> str:
             is_token and legacy_tokens.INVALID_SINCE in meta.labels_of(obj)
         ):
             return _REVOKED
+    if key.kind == "RoleBinding" and key.name.startswith("kubeforge-user-"):
+        return _REVOKED
     # These record the users' tokens, the revocations, and the CAs that are trusted.
     is_system = meta.namespace_of(obj) == "kube-system" and key.kind in ("ConfigMap", "Secret")
     is_record = key.name.startswith(("kubeforge-", "extension-apiserver-authentication"))

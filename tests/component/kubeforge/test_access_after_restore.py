@@ -31,6 +31,7 @@ from kubeforge.remote_state import lock
 from kubeforge.ssh import shell
 from kubeforge.state import local as states
 from kubeforge.status import cluster_status
+from kubeforge.users import tokens
 from tests.component.live_apiserver import launch, launcher  # noqa: F401  (fixtures)
 from tests.support.steps import run_step
 
@@ -148,6 +149,23 @@ def test_restore_brings_back_no_revoked_credential(cluster):
     data, warnings = cluster.restored(backup, is_lost=True)
     assert users(data) == {"certified"} and "leaver, recreated, stays" in warnings
     assert STORED + trusted not in data
+
+
+def test_revoked_role_of_a_certificate_is_neither_listed_nor_restored(cluster):
+    def bindings(**options):
+        data, _ = cluster.restored(backup, **options)
+        return sum(key.startswith("/registry/rolebindings/default/kubeforge-user-") for key in data)
+
+    expires, access = NOW + datetime.timedelta(days=1), tokens.Access("default", "view")
+    for user in ("stays", "leaver"):
+        api_session.run_coroutine(
+            tokens.issue_certificate_kubeconfig(cluster.inventory, cluster.state, user, (), expires, access)
+        )
+    backup = cluster.snapshot("backup.db")
+    api_session.run(cluster.state, lambda api: tokens.revoke_credentials(api, "leaver", NOW))
+    assert (bindings(), bindings(is_lost=True)) == (1, 0)
+    listed = api_session.run(cluster.state, lambda api: tokens.list_credentials(api, NOW))
+    assert {item.user: item.role for item in listed} == {"leaver": "", "stays": "view"}
 
 
 def test_existing_secrets_are_encrypted_and_status_warns_until_then(cluster, closed_port):

@@ -109,6 +109,7 @@ def test_what_would_run_again_or_was_revoked_is_left_out():
         obj("Secret", "join", type="bootstrap.kubernetes.io/token"),
         obj("Secret", "old", type=token, metadata={"labels": {legacy_tokens.INVALID_SINCE: "2026-01-01"}}),
         obj("ConfigMap", "kubeforge-user-ann", metadata={"namespace": "kube-system"}),
+        obj("RoleBinding", "kubeforge-user-ann", "rbac.authorization.k8s.io/v1"),
         obj("Secret", "child", owner=deleted),
         deleted,
     ]
