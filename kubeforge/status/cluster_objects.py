@@ -2,11 +2,11 @@
 
 import asyncio
 import datetime
+import itertools
 from collections.abc import Sequence
 
 import msgspec
 
-from control_plane.api import errors as api_errors
 from control_plane.api import meta, resources
 from control_plane.api.meta import Object
 from control_plane.client import rest
@@ -15,7 +15,8 @@ from kubeforge.effects import requirements
 _PAGE_SIZE = 1000
 _PARALLEL_READS = 8
 _UNFINISHED = "status.phase!=Succeeded,status.phase!=Failed"
-_POD_CREATORS = {
+_REFUSAL_REASONS = ("FailedCreate", "ReplicaSetCreateError")
+_CREATORS = {
     resource.kind: resource
     for resource in (
         resources.REPLICA_SETS,
@@ -23,12 +24,14 @@ _POD_CREATORS = {
         resources.STATEFUL_SETS,
         resources.DAEMON_SETS,
         resources.JOBS,
+        resources.CRON_JOBS,
+        resources.DEPLOYMENTS,
     )
 }
 
 
 class Refusal(msgspec.Struct, frozen=True):
-    """A workload as it is now, and the last reason why its controller could not create a pod."""
+    """A workload as it is now, and the last reason why its controller could not create a child."""
 
     workload: Object
     message: str
@@ -87,31 +90,34 @@ async def read_related(api: rest.Client, nodes: Sequence[Object], pods: Sequence
 
 async def _read_refusals(api: rest.Client) -> list[Refusal]:
     """Only an Event tells of a pod that admission has rejected. Controllers repeat it while they retry."""
-    events = (await api.list(resources.EVENTS, field_selector="reason=FailedCreate")).items
-    newest = {
-        (subject["kind"], meta.namespace_of(event), subject.get("name", "")): event
-        for event in sorted(events, key=_time_of)
-        if (subject := event.get("involvedObject") or {}).get("kind") in _POD_CREATORS
-    }
+    events: list[Object] = []
+    for reason in _REFUSAL_REASONS:
+        events += (await api.list(resources.EVENTS, field_selector=f"reason={reason}")).items
+    # Anybody can write any number of Events, so the workloads are listed and not read one by one.
+    newest: dict[tuple[str, str], dict[str, Object]] = {}
+    for event in sorted(events, key=_time_of):
+        if (subject := event.get("involvedObject") or {}).get("kind") in _CREATORS:
+            newest.setdefault((subject["kind"], meta.namespace_of(event)), {})[subject.get("uid", "")] = event
     limit = asyncio.Semaphore(_PARALLEL_READS)
 
-    async def read_workload(kind: str, namespace: str, name: str, event: Object) -> Refusal | None:
-        resource = _POD_CREATORS[kind]
-        if not name or name.strip(".") == "" or "/" in name or "%" in name:
-            return None  # Anybody can write an Event.
-        try:
-            async with limit:
-                workload: Object = await api.get(resource, name, namespace)
-        except api_errors.StatusError as error:
-            if api_errors.is_not_found(error):
-                return None
-            raise
-        if meta.uid_of(workload) != event["involvedObject"].get("uid"):
-            return None
-        return Refusal({**workload, "kind": kind}, event.get("message", ""), _time_of(event))
+    async def read_workloads(kind: str, namespace: str, by_uid: dict[str, Object]) -> list[Refusal]:
+        async with limit:
+            workloads = (await api.list(_CREATORS[kind], namespace)).items
+            jobs = (await api.list(resources.JOBS, namespace)).items if kind == "CronJob" else []
+        last_job = {
+            owner["uid"]: job["metadata"]["creationTimestamp"]
+            for job in sorted(jobs, key=lambda job: str(job["metadata"]["creationTimestamp"]))
+            if (owner := meta.controller_of(job))
+        }
+        return [
+            Refusal({**workload, "kind": kind}, event.get("message", ""), _time_of(event))
+            for workload in workloads
+            if (event := by_uid.get(uid := meta.uid_of(workload)))
+            if uid not in last_job or meta.parse_time(last_job[uid]) < _time_of(event)
+        ]
 
-    found = await asyncio.gather(*(read_workload(*key, event) for key, event in newest.items()))
-    return [refusal for refusal in found if refusal]
+    found = await asyncio.gather(*(read_workloads(*key, by_uid) for key, by_uid in newest.items()))
+    return sorted(itertools.chain(*found), key=lambda refusal: refusal.time)
 
 
 def _time_of(event: Object) -> datetime.datetime:

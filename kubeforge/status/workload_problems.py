@@ -22,8 +22,7 @@ _STARTING_REASONS = (None, "ContainerCreating", "PodInitializing")
 
 def find(objects: cluster_objects.Objects, now: datetime.datetime) -> Iterator[Problem]:
     """Pods on nodes that are not Ready are left to `node_problems`."""
-    for refusal in objects.refusals:
-        yield from _refusal_problem(refusal, now)
+    yield from _refusal_problems(objects.refusals, now)
     down = {meta.name_of(node) for node in objects.nodes if not meta.is_condition_true(node, "Ready")}
     placement = pending_pods.Placement(objects)
     groups: dict[tuple[str, str, str, Severity], list[tuple[Object, Problem]]] = {}
@@ -86,6 +85,18 @@ def _running_pod_problem(pod: Object, now: datetime.datetime) -> Problem | None:
     since = ready.get("lastTransitionTime") or pod["metadata"]["creationTimestamp"]
     if ready.get("status") == "True" or now - meta.parse_time(since) < GRACE_PERIOD:
         return None
+    # In a Job's pod, a container that has finished keeps the pod from being ready.
+    unready = [
+        item for item in (pod.get("status") or {}).get("containerStatuses") or () if not item.get("ready")
+    ]
+    ends = {item["name"]: (item.get("state") or {}).get("terminated") for item in unready}
+    for name, end in ends.items():
+        if end and end.get("exitCode") and name in containers:
+            logs = problems.kubectl(pod, "logs", meta.name_of(pod), "-c", name)
+            cause = f"is not ready: its container {name} ended with exit code {int(end['exitCode'])}."
+            return _problem(cause, f"See why with {logs}.")
+    if ends and all(ends.values()) and spec.get("restartPolicy", "Always") != "Always":
+        return None
     has_started = (pod.get("status") or {}).get("phase") == "Running"
     return _problem("runs, but is not ready." if has_started else "has not started.", _describe(pod))
 
@@ -105,10 +116,8 @@ def _container_problem(
     if not is_in_back_off:
         # A reboot restarts every container once, and an init container that has succeeded is done.
         is_repeated = status["restartCount"] > 1 or stopped.get("reason") == "OOMKilled"
-        is_crash = stopped.get("exitCode") and stopped.get("reason") not in (
-            "Unknown",
-            "ContainerStatusUnknown",
-        )
+        is_lost = stopped.get("reason") in ("Unknown", "ContainerStatusUnknown")
+        is_crash = not is_lost and (stopped.get("exitCode") or ("running" in state and _was_brief(stopped)))
         is_recent = stopped.get("finishedAt") and now - meta.parse_time(stopped["finishedAt"]) < CRASH_PERIOD
         if not (is_repeated and is_crash and is_recent):
             return None
@@ -124,7 +133,30 @@ def _container_problem(
     )
 
 
-def _refusal_problem(refusal: cluster_objects.Refusal, now: datetime.datetime) -> Iterable[Problem]:
+def _was_brief(run: Object) -> bool:
+    """Many programs exit with 0 when they are stopped, be it for a failed liveness probe or for a reboot."""
+    if not (run.get("startedAt") and run.get("finishedAt")):
+        return False
+    return meta.parse_time(run["finishedAt"]) - meta.parse_time(run["startedAt"]) < CRASH_PERIOD
+
+
+def _refusal_problems(
+    refusals: Iterable[cluster_objects.Refusal], now: datetime.datetime
+) -> Iterator[Problem]:
+    """The Jobs of a CronJob are one problem, with the message of the last one."""
+    groups: dict[tuple[str, str], list[Problem]] = {}
+    for refusal in refusals:
+        workload = refusal.workload
+        subject = problems.owner_of(workload) or f"{workload['kind']} {meta.name_of(workload)}"
+        for problem in _refusal_problem(refusal, subject, now):
+            groups.setdefault((meta.namespace_of(workload), subject), []).append(problem)
+    for _, group in sorted(groups.items()):
+        yield msgspec.structs.replace(group[-1], affects=tuple(item.affects[0] for item in reversed(group)))
+
+
+def _refusal_problem(
+    refusal: cluster_objects.Refusal, subject: str, now: datetime.datetime
+) -> Iterable[Problem]:
     workload = refusal.workload
     kind, name, spec = workload["kind"], meta.name_of(workload), workload["spec"]
     status, message = workload.get("status") or {}, refusal.message
@@ -141,13 +173,24 @@ def _refusal_problem(refusal: cluster_objects.Refusal, now: datetime.datetime) -
             wanted = min(wanted, spec["completions"] - status.get("succeeded", 0))
         is_finished = any(meta.is_condition_true(workload, end) for end in ("Complete", "Failed"))
         is_current = is_current and not is_finished and not spec.get("suspend")
-    if is_current and existing < wanted and not meta.is_deleting(workload):
-        subject = problems.owner_of(workload) or f"{kind} {name}"
+    effect = f"has {existing} of {wanted} pods, because the API server rejects them"
+    if kind == "Deployment":
+        progress = meta.get_condition(workload, "Progressing") or {}
+        is_current = progress.get("reason") == "ReplicaSetCreateError"
+        effect = "cannot create its ReplicaSet, because the API server rejects it"
+    elif kind == "CronJob":
+        later = filter(None, map(status.get, ("lastScheduleTime", "lastSuccessfulTime")))
+        has_run = any(meta.parse_time(stamp) > refusal.time for stamp in later)
+        is_current = is_current and not has_run and not spec.get("suspend")
+        effect = "cannot create its Job, because the API server rejects it"
+    else:
+        is_current = is_current and existing < wanted
+    if is_current and not meta.is_deleting(workload):
         yield Problem(
             severity=Severity.WORKLOAD,
             topic="pods",
-            cause=f"{subject} in the namespace {meta.namespace_of(workload)} has {existing} of {wanted} "
-            f"pods, because the API server rejects them: {problems.quote(message)}.",
+            cause=f"{subject} in the namespace {meta.namespace_of(workload)} {effect}: "
+            f"{problems.quote(message)}.",
             affects=(f"{kind} {meta.key_of(workload)}",),
             remedy="Change the pod template, or the policy or quota that the message names. "
             f"See {problems.kubectl(workload, 'describe', kind.lower(), name)}.",

@@ -65,3 +65,42 @@ async def test_status_and_the_dashboard_name_the_same_causes(monkeypatch) -> Non
     assert "violates PodSecurity" in found[0].cause and diagnosis.is_healthy(found)
     assert "healthy" not in [pod["metadata"]["name"] for pod in objects.pods]
     assert not data["reasons"]["nodes"], "no node is said to fit a pod that the scheduler does not try"
+
+
+async def test_rejected_jobs_and_replica_sets_are_named_until_they_are_created() -> None:
+    template = {"metadata": {"labels": {"a": "b"}}, "spec": _SPEC}
+    job = {"template": {"spec": _SPEC | {"restartPolicy": "Never"}}}
+    hard = {"count/jobs.batch": "0", "count/replicasets.apps": "0"}
+    with await asyncio.to_thread(launch.start, launch.Options(nodes=1)) as running:
+        client = rest.Client(config.load_kubeconfig(str(running.kubeconfig)))
+
+        async def causes(count: int) -> list[str]:
+            while True:
+                objects = await cluster_objects.read(api, (await api.list(resources.NODES)).items)
+                found = diagnosis.find_problems(objects, datetime.datetime.now(datetime.UTC))
+                if len(found) == count:
+                    return sorted(problem.cause for problem in found)
+                await asyncio.sleep(0.2)
+
+        async def create(resource: resources.GroupVersionResource, name: str, **fields: object) -> dict:
+            return await api.create(resource, {"metadata": {"name": name}, **fields}, "default")
+
+        async with client as api, asyncio.timeout(60):
+            await create(resources.RESOURCE_QUOTAS, "none", spec={"hard": hard})
+            for _ in range(300):
+                if (await api.get(resources.RESOURCE_QUOTAS, "none", "default"))["status"].get("used"):
+                    break
+                await asyncio.sleep(0.1)
+            selector = {"matchLabels": {"a": "b"}}
+            await create(resources.DEPLOYMENTS, "web", spec={"selector": selector, "template": template})
+            spec = {"schedule": "0 0 1 1 *", "jobTemplate": {"spec": job}}
+            cron_job = await create(resources.CRON_JOBS, "report", spec=spec)
+            missed = datetime.datetime.now(datetime.UTC) - datetime.timedelta(days=400)
+            cron_job["status"] = {"lastScheduleTime": f"{missed:%Y-%m-%dT%H:%M:%SZ}"}
+            await api.update_status(resources.CRON_JOBS, cron_job)
+            first, second = await causes(2)
+            assert first.startswith("CronJob report in the namespace default cannot create its Job")
+            assert second.startswith("Deployment web in the namespace default cannot create its ReplicaSet")
+            assert "exceeded quota" in first and "exceeded quota" in second
+            await api.delete(resources.RESOURCE_QUOTAS, "none", "default")
+            await causes(0)

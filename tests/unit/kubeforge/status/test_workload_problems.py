@@ -40,6 +40,20 @@ def restarted(count: int, seconds_ago: int, code: int = 3, reason: str = "Error"
     return pod(restartCount=count, lastState={"terminated": ended})
 
 
+def exited_normally(run_seconds: int) -> dict[str, Any]:
+    subject = restarted(4, 90, 0, "Completed")
+    subject["status"]["containerStatuses"][0]["lastState"]["terminated"]["startedAt"] = ago(90 + run_seconds)
+    return subject
+
+
+def partly_finished(code: int, *, other_is_ready: bool = True) -> dict[str, Any]:
+    subject = pod(ready=False, state={"terminated": {"exitCode": code, "finishedAt": ago(300)}})
+    subject["spec"] |= {"restartPolicy": "Never", "containers": [{"name": "c"}, {"name": "other"}]}
+    other = {"name": "other", "state": {"running": {}}, "ready": other_is_ready}
+    subject["status"]["containerStatuses"].append(other)
+    return subject
+
+
 def deleted(seconds_overdue: int) -> dict[str, Any]:
     stopping = pod(ready=False)
     stopping["metadata"]["deletionTimestamp"] = ago(seconds_overdue)
@@ -61,6 +75,11 @@ def find(*pods: dict[str, Any], refusals: Any = ()) -> tuple[problems.Problem, .
         pytest.param(restarted(1, 90), "", id="restarted-once"),
         pytest.param(restarted(4, 90, 255, "Unknown"), "", id="rebooted"),
         pytest.param(restarted(1, 90, 137, "OOMKilled"), "exit code 137), with a limit of 64Mi", id="oom"),
+        pytest.param(exited_normally(100), "ended with exit code 0", id="stopped-by-its-liveness-probe"),
+        pytest.param(exited_normally(86400), "", id="stopped-for-a-reboot"),
+        pytest.param(partly_finished(0), "", id="one-container-has-finished"),
+        pytest.param(partly_finished(0, other_is_ready=False), "is not ready", id="the-other-is-not-ready"),
+        pytest.param(partly_finished(3), "its container c ended with exit code 3", id="one-has-failed"),
         pytest.param(pod(ready=False, age=20), "", id="starting"),
         pytest.param(pod(ready=False), "runs, but is not ready", id="not-ready"),
         pytest.param(deleted(-27), "", id="deleted-normally"),
@@ -104,3 +123,15 @@ def test_tenants_message_stays_one_quoted_line_in_a_terminal(capsys: pytest.Capt
 def test_rejection_counts_only_while_pods_are_missing(kind, spec, state, is_problem) -> None:
     workload = {"kind": kind, "metadata": {"name": "web", "namespace": "shop"}, "spec": spec, "status": state}
     assert len(find(refusals=[cluster_objects.Refusal(workload, "forbidden", NOW)])) == is_problem
+
+
+def test_rejected_jobs_of_one_cron_job_are_one_problem() -> None:
+    owner = {"kind": "CronJob", "name": "report", "controller": True}
+    jobs = [
+        {"kind": "Job", "metadata": {"name": f"report-{number}", "namespace": "shop"}, "spec": {}}
+        for number in range(30)
+    ]
+    for job in jobs:
+        job["metadata"]["ownerReferences"] = [owner]
+    (problem,) = find(refusals=[cluster_objects.Refusal(job, job["metadata"]["name"], NOW) for job in jobs])
+    assert problem.cause.startswith("CronJob report in") and len(problem.affects) == 30
