@@ -23,6 +23,7 @@ from kubeforge.state import identity
 from kubeforge.state import local as states
 
 STOPPED = "the run has stopped before that"
+_START = b'{\n  "cluster": '
 _MAX_BYTES = 64 * 2**20
 _HINT = f"{review.UNCHANGED}; save a new plan with kubeforge plan --out, and review it"
 
@@ -111,11 +112,23 @@ def write(path: Path, state: states.ClusterState, name: str, key: Key, inputs: I
     )
     signed = msgspec.structs.replace(saved, signature=key.digest(saved))
     try:
+        if _is_another_file(path):
+            raise errors.UsageError(
+                f"{path} exists, and is no saved plan", hint="name another file with --out"
+            )
         path.write_bytes(msgspec.json.format(msgspec.json.encode(signed)) + b"\n")
     except OSError as error:
         raise errors.UsageError(
             f"cannot write {path}: {error.strerror}", hint="name another file with --out"
         ) from error
+
+
+def _is_another_file(path: Path) -> bool:
+    """Return whether a plan would overwrite something else, such as the inventory."""
+    if not path.is_file():
+        return False
+    with path.open("rb") as file:
+        return not _START.startswith(file.read(len(_START)))
 
 
 def _cluster_id(state: states.ClusterState) -> str:

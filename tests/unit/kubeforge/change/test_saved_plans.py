@@ -110,6 +110,16 @@ def save(path, state):
     return saved_plan.read(path)
 
 
+def test_plan_replaces_only_another_plan(tmp_path):
+    state, path = installed(tmp_path / "state"), tmp_path / "inventory.yml"
+    path.write_text("all: {}\n")
+    with pytest.raises(errors.UsageError, match="is no saved plan"):
+        save(path, state)
+    assert path.read_text() == "all: {}\n"
+    path.write_text("")  # As from mktemp.
+    assert save(path, state) == save(path, state)
+
+
 def refusal(saved, state, name="shop"):
     with pytest.raises(StalePlan) as raised:
         saved_plan.require_genuine(saved, state, name, saved_plan.Key(state))
