@@ -6,6 +6,7 @@ from kubeforge import errors
 from kubeforge.change import plan as plans
 from kubeforge.commands import limited_runs
 from kubeforge.commands.observation import Observed
+from kubeforge.converge.selection import Scope
 from kubeforge.inventory.members import Member
 from kubeforge.inventory.model import Inventory
 from kubeforge.membership import removal_plan
@@ -15,9 +16,15 @@ from kubeforge.rollout import machine_updates, upgrade
 RESTART_FLAG = "--allow-pod-restarts"
 
 
+def command_of(scope: Scope, packages: machine_updates.Selection) -> str:
+    """Return the command that a hint repeats. Without its limit, it would change all machines."""
+    limit = "" if scope.limit is None else f" --limit {','.join(sorted(scope.limit))}"
+    return f"kubeforge up{machine_updates.flag(packages)}{limit}"
+
+
 def decide(wanted: Inventory, observed: Observed) -> plans.Plan:
     """Return the plan of the request's steps."""
-    command = f"kubeforge up{machine_updates.flag(observed.request.packages)}"
+    command = command_of(observed.request.scope, observed.request.packages)
     return plans.Plan(
         inventory=observed.inventory,
         changes=plans.changes_of(observed.request.steps, wanted, observed),

@@ -47,7 +47,7 @@ def find(
         if node.get("spec", {}).get("unschedulable"):
             remedy = f"If its maintenance is over, run `kubectl uncordon {name}`."
             if not drain.is_cordoned_by_user(node):
-                remedy = "KubeForge is changing it. If that run has stopped, finish it with `kubeforge up`."
+                remedy = "KubeForge is changing it. If that run has stopped, repeat its command."
             yield Problem(
                 severity=Severity.NOTICE,
                 cause=f"{name} is cordoned.",

@@ -4,7 +4,7 @@ from collections.abc import Iterator, Mapping
 
 from kubeforge import consent, errors
 from kubeforge.change.step import Change, Context, Item, Step, pluralize
-from kubeforge.commands import workload_guard
+from kubeforge.commands import decision, workload_guard
 from kubeforge.commands.observation import Observed
 from kubeforge.commands.results import Changed, Machines
 from kubeforge.effects.model import Disruption
@@ -76,7 +76,7 @@ class UpdatePackages(Step[Observed, Updates]):
             ]
             reports |= machine_updates.read(inventory, selected, state, selection, refreshes=refreshes)
         _require_known_updates(reports, selection)
-        command = f"kubeforge up{machine_updates.flag(selection)}"
+        command = decision.command_of(context.scope, selection)
         check = workload_guard.drain_check(context, inventory, command, reboots.disruption_of)
         rebooter = reboots.Rebooter(
             inventory, state, context.reporter, context.consent, context.held, command

@@ -6,8 +6,9 @@ import pytest
 import typer
 
 from kubeforge.cli import main
-from kubeforge.commands import observation, reboot
+from kubeforge.commands import decision, observation, reboot
 from kubeforge.commands.steps import os_updates
+from kubeforge.converge.selection import Scope
 from kubeforge.health import service_health
 from kubeforge.inventory import load
 from kubeforge.rollout import boots, reboots, redundancy
@@ -135,6 +136,13 @@ def test_bare_packages_keeps_containers_running_and_names_what_it_leaves(invento
     assert not (change.items or change.refusals)
     assert "on w1: libssl3. Install" in change.warnings[0] and "on w1: tzdata" in change.warnings[1]
     assert plan_updates(inventory, "security", w1=report).refusals
+
+
+def test_hints_keep_the_limit(inventory):
+    scope = Scope(limit=frozenset({"w1", "cp1"}))
+    request = observation.Request(now=None, steps=(), packages="all", scope=scope)
+    plan = decision.decide(inventory, observation.Observed(request=request, inventory=inventory, recorded={}))
+    assert plan.command == "kubeforge up --packages=all --limit cp1,w1"
 
 
 def test_status_names_security_updates_and_reboots():
