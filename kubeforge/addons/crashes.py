@@ -55,6 +55,19 @@ def find(pods: Iterable[Object]) -> Crash | None:
     return max(found, key=lambda crash: crash.restarts, default=None)
 
 
+def count_starting(pods: Iterable[Object]) -> int:
+    """Count the other workloads that are starting, such as a database that an operator has created."""
+    starting, crashing = set(), set()
+    for pod in pods:
+        owner = controller["uid"] if (controller := meta.controller_of(pod)) else meta.uid_of(pod)
+        is_task = pod["spec"].get("restartPolicy", "Always") != "Always"
+        if find([pod]):
+            crashing.add(owner)
+        elif (is_task or not meta.is_condition_true(pod, "Ready")) and not meta.is_deleting(pod):
+            starting.add(owner)
+    return len(starting - crashing)
+
+
 class Detector:
     """Follows one wait of `timeout` seconds.
 

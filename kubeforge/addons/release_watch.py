@@ -83,7 +83,7 @@ class Watch:
                         for item in unready
                         if has_early_hooks and item.crash and item.crash.restarts > 1
                     }
-                crashing = waiting.find_crash_loop(detector, unready, old_pods)
+                crashing = await waiting.find_crash_loop(self._api, detector, unready, old_pods)
                 if crashing and self._addon.settings.wait:
                     self._crashing = [crashing]
                     return

@@ -15,6 +15,7 @@ from kubeforge.waiting import ProgressTimeout, TimedOut, now
 
 _POLL_SECONDS = 0.5
 _MAX_NAMES_SHOWN = 3
+_UNFINISHED = "status.phase!=Succeeded,status.phase!=Failed"
 _REVISION = "deployment.kubernetes.io/revision"
 
 type WatchedObject = tuple[GroupVersionResource, objects.Key]
@@ -80,7 +81,7 @@ async def wait_until_ready(
         remaining_objects = [(resource, key) for resource, key in remaining_objects if key in unready_keys]
         if failed_object := next((item for item in not_ready if item.failed), None):
             raise await unready_error(api, addon, [failed_object], "has failed")
-        if crashing := find_crash_loop(detector, not_ready):
+        if crashing := await find_crash_loop(api, detector, not_ready):
             raise await unready_error(api, addon, [crashing], "keeps crashing")
         if not_ready:
             try:
@@ -91,12 +92,22 @@ async def wait_until_ready(
                 ) from error
 
 
-def find_crash_loop(
-    detector: crashes.Detector, not_ready: Sequence[UnreadyObject], ignored_pods: Collection[str] = ()
+async def find_crash_loop(
+    api: rest.Client,
+    detector: crashes.Detector,
+    not_ready: Sequence[UnreadyObject],
+    ignored_pods: Collection[str] = (),
 ) -> UnreadyObject | None:
     """Return a workload for which it is no use to wait. A Job has its own limit on retries."""
     workloads = [item for item in not_ready if item.key.group in ("apps", "batch", "")]
     found = [None if item.key.kind == "Job" else item.crash for item in workloads]
+    looping = [crash for crash in found if crash and crash.restarts >= crashes.MIN_RESTARTS - 1]
+    for namespace in {crash.namespace for crash in looping}:
+        try:
+            pods = (await api.list(PODS, namespace, field_selector=_UNFINISHED)).items
+        except api_errors.StatusError, rest.Unavailable:
+            return None
+        found += [None] * crashes.count_starting(pods)
     crash = detector.final_crash(found, ignored_pods)
     return next((item for item in workloads if crash and item.crash is crash), None)
 

@@ -11,10 +11,11 @@ import msgspec
 import pytest
 import yaml
 
-from control_plane.api.resources import SECRETS
+from control_plane.api.resources import DEPLOYMENTS, NAMESPACES, SECRETS
+from control_plane.client import config, rest
 from kubeforge import api_session, errors
 from kubeforge.addons import applied_records as notes
-from kubeforge.addons import crashes, report, webhook_cleanup
+from kubeforge.addons import crashes, objects, report, waiting, webhook_cleanup
 from kubeforge.dev import launch
 from tests.component.kubeforge.addon_site import InventoryDirectory, program_directory
 
@@ -371,6 +372,39 @@ def test_crash_loop_ends_the_wait_early_with_the_log(site: InventoryDirectory) -
     assert failed.value.message.startswith("add-on bad keeps crashing: Deployment default/b: ")
     assert failed.value.message.endswith(":\n  | starting\n  | \\u001b[2Jno DATABASE_URL")
     assert any(text.startswith("waiting for Deployment default/b: ") for text in site.messages)
+
+
+@pytest.mark.usefixtures("_short_patience")
+async def test_crash_loop_is_not_final_while_an_operator_starts_a_database(
+    cluster: launch.RunningCluster,
+) -> None:
+    async with rest.Client(config.load_kubeconfig(str(cluster.kubeconfig))) as api:
+        await api.create(NAMESPACES, {"metadata": {"name": "operated"}})
+        database = _workload("Deployment", "db", app="db")
+        database["spec"]["template"]["metadata"]["annotations"] = {
+            "simulation.kubeforge.io/behaviour": "ready=600s"
+        }
+        for workload in (database, _crashing("web")):
+            await api.create(DEPLOYMENTS, workload, "operated")
+        watched = [(DEPLOYMENTS, objects.Key("apps", "Deployment", "operated", "web"))]
+        detector, unready = crashes.Detector(600), []
+
+        async def is_final(restarts: int) -> bool:
+            crash = msgspec.structs.replace(unready[0].crash, restarts=restarts, is_running=False)
+            crashing = msgspec.structs.replace(unready[0], crash=crash)
+            return bool(await waiting.find_crash_loop(api, detector, [crashing]))
+
+        async with asyncio.timeout(60):
+            while not (unready and unready[0].crash):
+                await asyncio.sleep(0.1)
+                unready = await waiting.find_unready(api, watched)
+            assert [await is_final(3), await is_final(4)] == [False, False]
+            await api.delete(DEPLOYMENTS, "db", "operated")
+            restarts = 5
+            while not await is_final(restarts := restarts + 1):
+                await asyncio.sleep(0.1)
+                assert restarts < 500
+        await api.delete(NAMESPACES, "operated")
 
 
 @pytest.mark.usefixtures("_short_patience")
