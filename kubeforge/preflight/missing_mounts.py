@@ -11,6 +11,7 @@ SCRIPT = t"""
 {{ findmnt --fstab -nlo TARGET; sed -n 's/^Where=//p' /etc/systemd/system/*.mount; }} 2>/dev/null |
 while read -r point; do
   case $point in /?*) ;; *) continue ;; esac
+  findmnt -nlo TARGET 2>/dev/null | grep -qxF "${{point%/}}" && continue
   mountpoint -q "$point" && continue
   point=$(readlink -m "$point")
   for entry in "node-storage:$(unit_flag node-storage path)" etcd:{fixed_locations.ETCD_DATA} \\
@@ -21,7 +22,7 @@ while read -r point; do
   done
 done
 """
-"""Follows `moved_data.UNIT_FLAG`."""
+"""Follows `moved_data.UNIT_FLAG`. The mount table comes first, as `mountpoint` hangs on a dead NFS share."""
 _LINE = re.compile(r"missing_mount=(node-storage|etcd|kube-apiserver|kubelet) (/.{1,200})")
 
 
