@@ -15,7 +15,7 @@ from kubeforge.effects import requirements
 _PAGE_SIZE = 1000
 _PARALLEL_READS = 8
 _UNFINISHED = "status.phase!=Succeeded,status.phase!=Failed"
-_REFUSAL_REASONS = ("FailedCreate", "ReplicaSetCreateError")
+_REFUSAL_REASONS = ("FailedCreate", "ReplicaSetCreateError", "BackoffLimitExceeded", "DeadlineExceeded")
 _CREATORS = {
     resource.kind: resource
     for resource in (
@@ -31,7 +31,7 @@ _CREATORS = {
 
 
 class Refusal(msgspec.Struct, frozen=True):
-    """A workload as it is now, and the last reason why its controller could not create a child."""
+    """A workload as it is now, and why its controller last could not create a child, or gave up."""
 
     workload: Object
     message: str

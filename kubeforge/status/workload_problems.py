@@ -144,14 +144,29 @@ def _refusal_problems(
     refusals: Iterable[cluster_objects.Refusal], now: datetime.datetime
 ) -> Iterator[Problem]:
     """The Jobs of a CronJob are one problem, with the message of the last one."""
-    groups: dict[tuple[str, str], list[Problem]] = {}
+    groups: dict[tuple[str, str, bool], list[Problem]] = {}
     for refusal in refusals:
         workload = refusal.workload
         subject = problems.owner_of(workload) or f"{workload['kind']} {meta.name_of(workload)}"
-        for problem in _refusal_problem(refusal, subject, now):
-            groups.setdefault((meta.namespace_of(workload), subject), []).append(problem)
+        has_failed = workload["kind"] == "Job" and meta.is_condition_true(workload, "Failed")
+        found = [_failed_job(workload, subject)] if has_failed else _refusal_problem(refusal, subject, now)
+        for problem in found:
+            groups.setdefault((meta.namespace_of(workload), subject, has_failed), []).append(problem)
     for _, group in sorted(groups.items()):
         yield msgspec.structs.replace(group[-1], affects=tuple(item.affects[0] for item in reversed(group)))
+
+
+def _failed_job(job: Object, subject: str) -> Problem:
+    name, message = meta.name_of(job), (meta.get_condition(job, "Failed") or {}).get("message", "")
+    subject = f"A Job of {subject}" if problems.owner_of(job) else subject
+    return Problem(
+        severity=Severity.WORKLOAD,
+        topic="pods",
+        cause=f"{subject} in the namespace {meta.namespace_of(job)} has failed: {problems.quote(message)}.",
+        affects=(f"Job {meta.key_of(job)}",),
+        remedy=f"See {problems.kubectl(job, 'describe', 'job', name)}, and while its pods exist, "
+        f"{problems.kubectl(job, 'logs', f'job/{name}')}.",
+    )
 
 
 def _refusal_problem(
@@ -171,7 +186,8 @@ def _refusal_problem(
         existing, wanted = status.get("active", 0), spec.get("parallelism", 1)
         if "completions" in spec:
             wanted = min(wanted, spec["completions"] - status.get("succeeded", 0))
-        is_finished = any(meta.is_condition_true(workload, end) for end in ("Complete", "Failed"))
+        ends = ("Complete", "FailureTarget")
+        is_finished = any(meta.is_condition_true(workload, end) for end in ends)
         is_current = is_current and not is_finished and not spec.get("suspend")
     effect = f"has {existing} of {wanted} pods, because the API server rejects them"
     if kind == "Deployment":

@@ -67,7 +67,7 @@ async def test_status_and_the_dashboard_name_the_same_causes(monkeypatch) -> Non
     assert not data["reasons"]["nodes"], "no node is said to fit a pod that the scheduler does not try"
 
 
-async def test_rejected_jobs_and_replica_sets_are_named_until_they_are_created() -> None:
+async def test_rejected_jobs_and_replica_sets_and_failed_jobs_are_named() -> None:
     template = {"metadata": {"labels": {"a": "b"}}, "spec": _SPEC}
     job = {"template": {"spec": _SPEC | {"restartPolicy": "Never"}}}
     hard = {"count/jobs.batch": "0", "count/replicasets.apps": "0"}
@@ -104,3 +104,8 @@ async def test_rejected_jobs_and_replica_sets_are_named_until_they_are_created()
             assert "exceeded quota" in first and "exceeded quota" in second
             await api.delete(resources.RESOURCE_QUOTAS, "none", "default")
             await causes(0)
+            behaviour = {"annotations": {"simulation.kubeforge.io/behaviour": "run=0s,exit=3"}}
+            spec = {"backoffLimit": 0, "template": job["template"] | {"metadata": behaviour}}
+            await create(resources.JOBS, "migrate", spec=spec)
+            (failure,) = await causes(1)
+            assert failure.startswith('Job migrate in the namespace default has failed: "Job has reached')
