@@ -92,7 +92,7 @@ def plan(
     view = (
         common.create_reporter(verbose=verbose)
         if form == Format.TEXT
-        else progress.PlainReporter(sys.stderr, verbose=verbose)
+        else progress.PlainReporter(sys.stderr, verbose=verbose, silence=progress.LONGEST_SILENCE_SECONDS)
     )
     view.stage_started("plan")
     with signals.interrupt_on_signals():
