@@ -84,6 +84,9 @@ class Cluster:
     def objects(self) -> list[meta.Object]:
         return self._request("objects")
 
+    def forget_violations(self) -> None:
+        self._request("forget_violations")
+
     def violations(self) -> list[str]:
         try:
             return self._request("violations")
@@ -177,6 +180,9 @@ class _Server:
 
     async def objects(self) -> list[meta.Object]:
         return await invariants.list_objects(self._cluster.client) if self._cluster else []
+
+    async def forget_violations(self) -> None:
+        self._invariants.violations.clear()
 
     async def violations(self) -> list[str]:
         return self._invariants.violations

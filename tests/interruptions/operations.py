@@ -67,6 +67,14 @@ def _write_later_rows(site: Site) -> None:
     volumes.write_files(site.machines["w2"], "later rows")
 
 
+def _delete_namespace(site: Site) -> None:
+    """Its objects go only when the clock advances, which is after the invariants' pause."""
+    site.cluster.act("delete_legacy")
+    for _ in range(3):
+        site.settle()
+    site.cluster.forget_violations()
+
+
 def _replace_disk(site: Site) -> None:
     shutil.rmtree(site.machines["w2"].path(volumes.DIRECTORY))
 
@@ -109,7 +117,7 @@ OPERATIONS = {
     ),
     "restore-namespace": Operation(
         "restore {directory}/backup.tar --namespace legacy --yes",
-        preparation=("backup {directory}/backup.tar", "delete_legacy", lambda site: site.settle()),
+        preparation=("backup {directory}/backup.tar", _delete_namespace),
     ),
     "restore-object": Operation(
         "restore {directory}/backup.tar --namespace shop configmap/settings --replace --yes",
