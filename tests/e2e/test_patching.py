@@ -54,6 +54,8 @@ def test_interrupted_patching_and_a_reboot_fail_no_request_to_a_service(cluster:
     with Traffic(cluster.kubeconfig, NAMESPACE, ADDRESS, 80, writes=8, questions=20) as traffic:
         killing.kill_at_random_step(cluster, "up", "--packages=security", steps=1, after="os_updates: cp2 ")
         eventually(lambda: cluster.init_pid("cp2") == 0, seconds=180, what="the shutdown of cp2")
+        cluster.power_on("cp2")  # Like a real machine, it boots by itself before `up` can continue.
+        cluster.on("cp2", "systemctl is-system-running --wait", seconds=300, expect=None)
         kubeforge(cluster, "up", "--packages=security")
         kubeforge(cluster, "reboot", "w1", "--yes")
     print(f"{traffic.response_count} responses, unanswered: {traffic.unanswered}")

@@ -106,8 +106,9 @@ def define_vm_cluster(
     settings = inventory["all"]["vars"]["kubeforge"]
     settings["name"] = name
     # One machine needs no virtual IP, and a nightly backup would compete with the tests for the CPU.
-    del settings["api"], settings["backup"]
-    settings["software"] |= software
+    del settings["api"]
+    settings["backup"] = {"schedule": "off"}
+    settings["software"] = settings.get("software", {}) | software
     settings["libvirt"] |= {"uri": virsh.uri, "image": str(cloud_image.ensure_image())}
     # Emulated CPUs spend much of their time waiting for each other.
     settings["libvirt"]["sizes"] = {"control_plane": "cpu=1"}
