@@ -143,8 +143,14 @@ elif ! systemd-detect-virt --quiet --container && [ ! -d /sys/module/nf_tables ]
   ! grep -qw nf_tables_newtable /proc/kallsyms && ! modprobe --quiet --dry-run nf_tables; then
   echo "nftables_error=there is no module nf_tables for kernel $(uname -r)"
 fi 2>/dev/null
-{ $as ss -Hltnp | sed 's/^/port /'
-  $as ss -Hlunp '( sport = :53 or sport = :10253 )' | sed 's/^/udp_port /'
+# ss reads the processes first, so a socket that is opened just then, as during a boot, has no owner.
+sockets() {
+  sockets=$($as ss "$@")
+  [ -n "$sockets" ] || return 0
+  if printf '%s\n' "$sockets" | grep -qv users:; then $as ss "$@"; else printf '%s\n' "$sockets"; fi
+}
+{ sockets -Hltnp | sed 's/^/port /'
+  sockets -Hlunp '( sport = :53 or sport = :10253 )' | sed 's/^/udp_port /'
 } 2>/dev/null | while read -r key _ _ _ local _ users; do
   pid= name= unit=
   case $users in *pid=*) pid=${users##*pid=}; pid=${pid%%[!0-9]*} ;; esac
