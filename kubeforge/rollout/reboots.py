@@ -102,6 +102,8 @@ class Rebooter:
         Raises: errors.VerifyError. The nodes then stay cordoned.
         """
         with self._explaining(names):
+            # A machine that does not respond may be booting, or may never have begun to.
+            self._wait_for_machines([name for name in names if name in begun(self.state)])
             running = [name for name in names if not self._has_left_its_boot(name)]
             self._require_redundancy(running)
             self.announce(names)
@@ -116,7 +118,7 @@ class Rebooter:
                 for name, boot in before.items():
                     boots.end(self._machines[name], self.state, boot.identity)
                 return
-            self._wait_for_boots(before)
+            self._wait_for_machines(before, ends=True)
             ansible.drop_ssh_connections(self.state)
             if held:
                 held.acquire_locks(self.inventory.control_plane)
@@ -162,11 +164,10 @@ class Rebooter:
             journal.write(self.state, entry)
 
     def _has_left_its_boot(self, name: str) -> bool:
-        if not (boot := begun(self.state).get(name)):
-            return False
+        boot = begun(self.state).get(name)
         try:
-            return boots.read(self._machines[name], self.state) != boot.identity
-        except ssh.Unreachable:
+            return boot is not None and boots.read(self._machines[name], self.state) != boot.identity
+        except ssh.Unreachable:  # It has just responded, so it is shutting down.
             return True
 
     def _require_redundancy(self, names: Sequence[str]) -> None:
@@ -214,17 +215,18 @@ class Rebooter:
         while problems := find_problems():
             wait.sleep_sync(problems[0], state=len(problems))
 
-    def _wait_for_boots(self, before: Mapping[str, journal.Boot]) -> None:
-        remaining = dict(before)
+    def _wait_for_machines(self, names: Collection[str], *, ends: bool = False) -> None:
+        """Wait until they respond. If this `ends` their recorded boots, only a new boot counts."""
+        remaining, before = dict.fromkeys(names), begun(self.state)
         is_local = self.inventory.settings.provider == "local"
         provider = provisioning.provider(self.inventory, self.state) if is_local else None
 
         def find_problem(name: str) -> str:
+            machine, identity = self._machines[name], before[name].identity
             try:
-                if (
-                    boots.end(self._machines[name], self.state, before[name].identity)
-                    == before[name].identity
-                ):
+                if not ends:
+                    boots.read(machine, self.state)
+                elif boots.end(machine, self.state, identity) == identity:
                     return f"{name} is shutting down"
             except ssh.Unreachable as error:
                 if provider:  # A container only exits. If it has not yet, the next poll starts it.

@@ -5,16 +5,21 @@ import subprocess
 import pytest
 import typer
 
+from kubeforge import errors, progress, waiting
 from kubeforge.cli import main
 from kubeforge.commands import decision, observation, reboot
 from kubeforge.commands.steps import os_updates
+from kubeforge.consent import NO_CONSENT
 from kubeforge.converge.selection import Scope
 from kubeforge.health import service_health
 from kubeforge.inventory import load
 from kubeforge.rollout import boots, reboots, redundancy
 from kubeforge.rollout.machine_updates import Report, Versions
+from kubeforge.ssh import client as ssh
 from kubeforge.ssh import shell
+from kubeforge.state import journal
 from kubeforge.status import waiting_updates
+from tests.support.virtual_time import VirtualClock
 from tests.unit.kubeforge.inventories import host_group_yaml, write
 
 UNITS = ("etcd", "kube-apiserver", "haproxy", "keepalived")
@@ -170,3 +175,24 @@ def test_status_names_security_updates_and_reboots():
 def test_value_of_packages_is_optional(words, expected):
     command = typer.main.get_group(main.build_app()).commands["plan"]
     assert command.make_context("plan", words.split()).params["packages"] == expected
+
+
+def test_machine_that_was_only_unreachable_is_checked_again_before_its_reboot(inventory, monkeypatch):
+    replies, ended = iter([None, None, "old", "old"]), []
+
+    def read(machine, state):
+        if reply := next(replies):
+            return reply
+        raise ssh.Unreachable(machine.name, "no route to host", "check it")
+
+    monkeypatch.setattr(waiting, "clock", VirtualClock())
+    monkeypatch.setattr(boots, "read", read)
+    monkeypatch.setattr(boots, "end", lambda machine, state, boot: ended.append(machine.name) or "new")
+    monkeypatch.setattr(reboots, "begun", lambda state: {"cp1": journal.Boot(identity="old")})
+    working = {"cp1": UNITS, "cp2": (), "cp3": UNITS}
+    monkeypatch.setattr(reboots, "read_working_units", lambda *arguments: working)
+    rebooter = reboots.Rebooter(inventory, None, progress.SilentReporter(), NO_CONSENT, None, "the command")
+    monkeypatch.setattr(rebooter, "_record", lambda **changes: None)
+    with pytest.raises(errors.VerifyError, match="etcd would lose its quorum"):
+        rebooter.reboot(["cp1"])
+    assert not ended
