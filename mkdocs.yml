@@ -43,7 +43,6 @@ nav:
       - guarantees.md
       - patching.md
       - upgrade.md
-      - upgrade-notes.md
       - migrations.md
       - software.md
       - distributions.md

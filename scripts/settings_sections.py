@@ -16,7 +16,7 @@ on the admin host are relative to the inventory. Keep passwords and keys in an A
 Several `kubeforge` blocks are [merged key by key](inventory.md#how-settings-are-merged).
 
 Unknown keys and invalid values are rejected, with their line numbers and the closest valid names. Some values
-that [older releases accepted](upgrade-notes.md#03-and-earlier) cause only a warning.
+that [older releases accepted](../CHANGELOG.md#needs-action-in-040) cause only a warning.
 
 ## Editor support
 
