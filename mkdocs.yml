@@ -19,7 +19,17 @@ theme:
 extra_css: [site.css]
 markdown_extensions: [{toc: {permalink: true, toc_depth: 3}}, pymdownx.highlight, pymdownx.superfences]
 validation: {anchors: warn, omitted_files: warn, unrecognized_links: warn}
-not_in_nav: /project/
+# Contributors' pages and the long lists are reached through links and the search.
+not_in_nav: |
+  /project/
+  /api-differences.md
+  /limits.md
+  /internals.md
+  /new-kubernetes-version.md
+  /private-apis.md
+  /recipes.md
+  /releasing.md
+  /testing.md
 nav:
   - Overview: index.md
   - Getting started:
@@ -88,22 +98,13 @@ nav:
       - cli.md
       - python-api.md
       - ports.md
-      - limits.md
       - metrics.md
       - support-matrix.md
       - compatibility.md
-      - api-differences.md
       - performance.md
       - scaling.md
-      - versioning.md
-  - Project:
       - architecture.md
-      - internals.md
-      - testing.md
-      - recipes.md
-      - private-apis.md
-      - new-kubernetes-version.md
-      - releasing.md
+  - Releases:
+      - versioning.md
       - Changelog: project/CHANGELOG.md
       - Security policy: project/SECURITY.md
-      - Contributing: project/CONTRIBUTING.md

@@ -90,9 +90,17 @@ def test_name_checker_detects_outdated_names(current: str, outdated: str) -> Non
     assert list(manual_names.unknown_names(outdated))
 
 
-def test_readme_links_to_every_docs_page() -> None:
-    linked = set(_LINK.findall((ROOT / "README.md").read_text()))
-    assert {f"docs/{page.name}" for page in (ROOT / "docs").glob("*.md")} <= linked
+def test_links_lead_from_readme_to_every_docs_page() -> None:
+    """The changelog does not count, because nobody looks for a topic there."""
+    pending = [(ROOT / "README.md").resolve()]
+    unreached = {page.resolve() for page in (ROOT / "CONTRIBUTING.md", *ROOT.glob("docs/*.md"))}
+    for page in pending:
+        linked = {
+            (page.parent / link.partition("#")[0]).resolve() for link in _LINK.findall(page.read_text())
+        }
+        pending += linked & unreached
+        unreached -= linked
+    assert unreached == set()
 
 
 def _setting_names(kind: type[msgspec.Struct], prefix: str = "") -> Iterator[str]:
