@@ -15,8 +15,9 @@ from kubeforge.commands import partial_restore
 from kubeforge.consent import Consent
 from kubeforge.effects import guard
 from kubeforge.inventory.model import Inventory
+from kubeforge.state import journal
 from kubeforge.state.local import ClusterState
-from kubeforge.volumes import transfer, transfer_record
+from kubeforge.volumes import transfer
 from kubeforge.volumes.agents import Agents
 
 _OBJECT = re.compile(r"[A-Za-z][A-Za-z0-9.-]*/[^/]+(?<!\.tar)")
@@ -93,7 +94,7 @@ def run(
     _validate(request, given)
     agents, command = Agents(inventory, state), _command(request, given, key_file)
     with contextlib.nullcontext() if dry_run else common.working(inventory, state, "restore") as held:
-        if not dry_run and transfer_record.read(state):
+        if not dry_run and journal.entries(state, journal.VOLUMES):
             with contextlib.closing(common.create_reporter()) as view:
                 transfer.Runner(agents, view).settle()
         observed = partial_restore.observe(
