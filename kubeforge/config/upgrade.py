@@ -11,6 +11,7 @@ CheckName = Literal[
     "apis",
     "backup-schedule",
     "bgp-sessions",
+    "containerd-settings",
     "controllers",
     "csi-driver",
     "existing-tokens",

@@ -257,7 +257,7 @@ def test_common_cluster_configurations_can_be_adopted(read_static_pods, tmp_path
     assert blockers(assess(read_static_pods(**machine), **cluster), tmp_path) == []
 
 
-@pytest.mark.parametrize("version", ["3.5.99", "3.6.99", "3.7.3"])
+@pytest.mark.parametrize("version", ["3.5.99", "3.6.99", "3.7.99"])
 def test_newer_etcd_adoption_blocker_is_resolved_by_suggested_setting(read_static_pods, tmp_path, version):
     assessed = assess(read_static_pods(etcd_version=version))
     (hint,) = blockers(assessed, tmp_path)

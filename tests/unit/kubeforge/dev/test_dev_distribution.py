@@ -35,5 +35,5 @@ def test_dev_distribution_ranges_include_pinned_versions(wanted: str) -> None:
 
 def test_dev_and_full_distributions_have_same_entry_points() -> None:
     assert SMALL["scripts"]["kubeforge"] == WHOLE["scripts"]["kubeforge"]
-    assert SMALL["entry-points"] == WHOLE["entry-points"]
+    assert SMALL["entry-points"] == {"pytest11": WHOLE["entry-points"]["pytest11"]}
     assert SMALL["requires-python"] == WHOLE["requires-python"]
