@@ -122,7 +122,7 @@ def run(
         own_version = downgrades.own_containerd(
             inventory.settings.software, (programs or {}).get(machine, {})
         )
-        if own_version and versions.pop("runc", None):
+        if own_version and versions.pop("runc", ""):
             present["containerd"] = packages.installed_package("containerd", own_version, "")
         if versions:
             by_machine[machine] = {

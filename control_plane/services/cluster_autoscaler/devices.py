@@ -37,7 +37,7 @@ def _is_new(node: v1.Node, now: datetime) -> bool:
 
 def starting_nodes(nodes: Sequence[v1.Node], pools: Sequence[Pool], now: datetime) -> dict[str, v1.Node]:
     """Returns the new nodes that lack devices of their pool, as they will be with those."""
-    by_name, starting = {name_of(node): node for node in nodes}, {}
+    by_name, starting = {name_of(node): node for node in nodes}, dict[str, v1.Node]()
     for pool in pools:
         members = [by_name[name] for name in pool.nodes if name in by_name]
         new = [node for node in members if _is_new(node, now)]

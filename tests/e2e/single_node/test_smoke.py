@@ -46,7 +46,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("TMPDIR", str(temporary))
         try:
-            output = single.up()
+            output = single.up("-v")
             assert f"Cluster {_NAME} is up at https://{prefix}.11:6443" in output
             assert "a pod mounts a local volume" in output and single.get("pv")["items"] == []
             assert f"KUBECONFIG={single.kubeconfig}" in shlex.split(output.partition("Use it:")[2])
