@@ -161,7 +161,11 @@ async def check_machines(
             passed -= {*(finding.check for finding in findings), *inventory.settings.upgrade.skip_checks}
             ports = await asyncio.to_thread(public_ports.check_gateway, inventory, state, machine_reports)
             warnings = (*_first_of_each_kind(findings), *ports.problems, *ports.warnings)
-            return Outcome(_describe(passed, probe), warnings)
+            if "node-ports" in passed and not probe.node_port:
+                passed.remove("node-ports")
+                warnings += ("NodePorts were not tested, because the API rejects a Service of that type",)
+            descriptions = (item.description for name, item in functions.FUNCTIONS.items() if name in passed)
+            return Outcome(tuple(descriptions), warnings)
         names = {finding.machine for finding in failures}
         machines = [machine for machine in all_machines if machine.name in names or "" in names]
         if pods_work.done():
@@ -215,16 +219,6 @@ def _error(failures: Sequence[features.Finding]) -> errors.VerifyError:
     ]
     return errors.VerifyError(
         "\n".join(lines), hint=f"see: {first.log_command}; {functions.hint(first.check)}"
-    )
-
-
-def _describe(names: Collection[str], probe: functions.Probe) -> tuple[str, ...]:
-    return tuple(
-        "NodePorts were not tested, because the API rejects a Service of that type"
-        if name == "node-ports" and not probe.node_port
-        else function.description
-        for name, function in functions.FUNCTIONS.items()
-        if name in names
     )
 
 

@@ -71,7 +71,7 @@ def installation(
     )
     inventory["all"]["vars"]["kubelet"] = ON_THIS_DISK | {"shutdown_grace_period": "30s"}
     new_cluster = Cluster(tmp_path_factory.mktemp("features"), _NAME, inventory)
-    output = " ".join(new_cluster.up().split())
+    output = " ".join(new_cluster.up("-v").split())
     with contextlib.closing(log_stores.Loki("10.73.0.1", 13100)):
         yield new_cluster, output
 
