@@ -201,7 +201,7 @@ def test_up_restarts_stopped_schedules_and_tests_announcements_that_no_service_u
     inventory = yaml.safe_load(cluster.inventory.read_text())
     del inventory["all"]["vars"]["kubeforge"]["gateway"]  # Its Service has the only address in use.
     cluster.inventory.write_text(yaml.safe_dump(inventory, sort_keys=False))
-    assert _ANNOUNCED in " ".join(cluster.up().split())
+    assert _ANNOUNCED in " ".join(cluster.up("-v").split())
     assert not problems(cluster)
     with failing_program(servers, "cp1 w1", "kube-network-keepalived", "keepalived"):
         assert f"no node announces {_POOL_START} (Service kubeforge-verify/" in failure_of_up(cluster)

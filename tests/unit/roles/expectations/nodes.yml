@@ -22,7 +22,8 @@ kernel forwards and filters pod traffic, also after a reboot:
     own_kernel_sysctls.kernel.panic=10
     minimums.fs.inotify.max_user_watches=262144
 the distribution leaves services, routes and interfaces alone:
-  default/w1 /etc/apt/apt.conf.d/52kubeforge: Unattended-Upgrade::Package-Blacklist { "etcd$"; "etcd-server"; "containerd"; "moby-containerd"; "haproxy$"; "keepalived"; };
+  default/w1 /etc/apt/apt.conf.d/52kubeforge: |
+    Unattended-Upgrade::Package-Blacklist { "etcd$"; "etcd-server"; "containerd"; "moby-containerd"; "haproxy$"; "keepalived"; };
   default/w1 /etc/apt/apt.conf.d/05kubeforge: APT::Periodic::Update-Package-Lists "1";
   default/w1 /etc/needrestart/conf.d/kubeforge.conf: |
     $nrconf{override_rc}{qr(^kubelet\.service$)} = 0;
