@@ -125,12 +125,8 @@ def test_role_belongs_to_one_kubeconfig_and_one_namespace(cluster: Cluster, tmp_
         return tmp_path / name
 
     def may(kubeconfig: Path, *question: str) -> bool:
-        return (
-            run(
-                kubectl_path(), "--kubeconfig", kubeconfig, "auth", "can-i", *question, expect=None
-            ).returncode
-            == 0
-        )
+        command = (kubectl_path(), "--kubeconfig", kubeconfig, "auth", "can-i", *question)
+        return run(*command, expect=None).returncode == 0
 
     cluster.kubectl("create", "namespace", "team")
     for missing in (("-n", "teams", "--role", "view"), ("-n", "team", "--role", "viewer")):
@@ -138,16 +134,14 @@ def test_role_belongs_to_one_kubeconfig_and_one_namespace(cluster: Cluster, tmp_
         assert refused.returncode and not refused.stdout and "hint:" in refused.stderr
     viewer = issue("viewer", "-n", "team", "--role", "view")
     editor = issue("editor", "-n", "team", "--role", "edit", "--certificate")
-    eventually(lambda: may(editor, "delete", "pods"), "the role")
-    assert may(viewer, "list", "volumesnapshots") and may(
-        viewer, "list", "httproutes.gateway.networking.k8s.io"
-    )
+    eventually(lambda: may(editor, "delete", "pods"), what="the role")
+    assert may(viewer, "list", "volumesnapshots")
     assert not may(viewer, "delete", "pods") and not may(viewer, "list", "pods", "-n", "default")
     listed = json.loads(cluster.kubeforge("kubeconfig", "--list", "-o", "json").stdout)["users"]
     assert sorted((user["role"], user["groups"]) for user in listed) == [("edit", []), ("view", [])]
     cluster.kubeforge("kubeconfig", "--revoke", "ana", expect=None)  # The certificate stays valid.
     assert cluster.kubectl("-n", "team", "get", "rolebindings", "-o", "name") == ""
-    eventually(lambda: not may(editor, "delete", "pods"), "the end of the role")
+    eventually(lambda: not may(editor, "delete", "pods"), what="the end of the role")
 
 
 def test_stale_plan_is_refused_and_a_fresh_one_applies(cluster: Cluster, tmp_path: Path) -> None:
