@@ -6,6 +6,7 @@ import shutil
 import subprocess
 from pathlib import Path
 
+import pytest
 import yaml
 from ansible.parsing import vault
 
@@ -87,6 +88,7 @@ def run_script(site, hub, clone, script, variables):
     return shell.returncode
 
 
+@pytest.mark.tier3
 def test_workflows_comment_the_plan_and_apply_it_unless_the_vault_has_changed(harness, tmp_path):
     hub, origin = tmp_path, tmp_path / "origin"
     for name, script in PROGRAMS.items():

@@ -78,6 +78,7 @@ def test_replaced_pods_are_no_difference_but_a_new_workload_is(harness):
         assert site.run(APPLY).code == 0, site.output()
 
 
+@pytest.mark.tier3
 def test_interrupted_run_continues_with_the_same_plan_until_another_inventory_is_applied(harness):
     with harness.site(OPERATIONS["settings"]) as site:
         save(site)

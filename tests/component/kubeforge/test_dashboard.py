@@ -32,7 +32,6 @@ all:
   children: {control_plane: {hosts: {n0: {ansible_host: 192.0.2.1}}}}
 """
 _RUNNING = {"name": "c", "ready": True, "state": {"running": {}}}
-_CRASHED = {"terminated": {"exitCode": 3, "reason": "Error", "finishedAt": _NOW.isoformat()}}
 
 
 class FakeLargeCluster(cluster.Cluster):
@@ -42,11 +41,12 @@ class FakeLargeCluster(cluster.Cluster):
         (directory / "inventory.yml").write_text(_INVENTORY)
         inventory = load.load(directory / "inventory.yml")
         super().__init__(inventory, states.ClusterState(directory / "state"))
+        now = datetime.datetime.now(datetime.UTC)
         names = [*(f"n{number}" for number in range(18)), "worker-frankfurt-1", LONG_NODE]
         nodes = list(map(_node, names))
         self.pods = [_pod(f"web-{number:04}", names[number % 20]) for number in range(1000)]
         self.pods += [_pod("large", ""), *_troubled_pods()]
-        events = [_event(f"web-{number:04}", _NOW.isoformat()) for number in range(1314)]
+        events = [_event(f"web-{number:04}", now.isoformat()) for number in range(1314)]
         events += [
             _event("migrate", _HOUR_AGO, "zoo") | {"type": "Warning", "message": "Back-off restarting"},
             _event("large", _HOUR_AGO) | {"type": "Warning", "reason": EVIL, "message": EVIL},
@@ -56,7 +56,7 @@ class FakeLargeCluster(cluster.Cluster):
             nodes={"large": dict.fromkeys(names, ("Insufficient cpu", EVIL))}
         )
         self._latest_usage = dict.fromkeys(names[1:], (2.0, 2.0**32))
-        self._usage_samples += ((_NOW.timestamp() - age, self._latest_usage) for age in (300, 285, 15, 0))
+        self._usage_samples += ((now.timestamp() - age, self._latest_usage) for age in (300, 285, 15, 0))
         pvs = [volume_copies.pv(last_copy=volume_copies.copy(), failure=EVIL), volume_copies.pv("new")]
         held = holdings.Holdings(newest={volume_copies.copy().volume: volume_copies.copy()})
         # Many that expire earlier, and renew themselves, precede the one that needs the administrator.
@@ -73,7 +73,7 @@ class FakeLargeCluster(cluster.Cluster):
             volumes=tuple(listing.describe(pvs, [], inventory.settings, volume_copies.NOW, held)),
         )
         change = {"machine": LONG_NODE, "kind": "file", "text": "change /etc/hosts", "diff": f"+{EVIL * 3}"}
-        self._comparison = comparison.Comparison(time=_NOW.timestamp(), items=(change,))
+        self._comparison = comparison.Comparison(time=now.timestamp(), items=(change,))
         for source in self._sources.values():
             source.max_age = math.inf
             source.confirm()
@@ -114,10 +114,13 @@ def _pod(name: str, node: str, namespace: str = "shop", **status: Any) -> dict[s
 
 def _troubled_pods() -> list[dict[str, Any]]:
     """Their namespace puts them behind the first thousand."""
+    # Only a recent crash counts, and this module may have been imported long ago.
+    finished_at = datetime.datetime.now(datetime.UTC).isoformat()
+    crashed = {"terminated": {"exitCode": 3, "reason": "Error", "finishedAt": finished_at}}
     back_off = {
         "restartCount": 7,
         "state": {"waiting": {"reason": "CrashLoopBackOff"}},
-        "lastState": _CRASHED,
+        "lastState": crashed,
     }
     initializing = {"name": "c", "state": {"waiting": {"reason": "PodInitializing"}}}
     migrate = _pod(
@@ -128,7 +131,7 @@ def _troubled_pods() -> list[dict[str, Any]]:
     sidecar = _RUNNING | {"name": "s", "started": True, "restartCount": 1}
     meshed = _pod("meshed", "worker-frankfurt-1", "zoo", initContainerStatuses=[sidecar])
     meshed["spec"]["initContainers"] = [{"name": "s", "restartPolicy": "Always"}]
-    between_crashes = _RUNNING | {"restartCount": 5, "lastState": _CRASHED}
+    between_crashes = _RUNNING | {"restartCount": 5, "lastState": crashed}
     return [migrate, meshed, _pod("worker", "n1", "zoo", containerStatuses=[between_crashes])]
 
 

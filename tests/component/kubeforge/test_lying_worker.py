@@ -157,6 +157,7 @@ def decide(cluster, change=lambda text: text):
     )
 
 
+@pytest.mark.tier3
 def test_no_single_false_fact_changes_a_decision_about_the_others(cluster):
     register_nodes(cluster)
     keys = [line.partition("=")[0] for line in cluster.facts(LIAR).splitlines()]

@@ -144,6 +144,7 @@ def test_role_belongs_to_one_kubeconfig_and_one_namespace(cluster: Cluster, tmp_
     eventually(lambda: not may(editor, "delete", "pods"), what="the end of the role")
 
 
+@pytest.mark.tier3
 def test_stale_plan_is_refused_and_a_fresh_one_applies(cluster: Cluster, tmp_path: Path) -> None:
     saved, content = str(tmp_path / "plan.json"), yaml.safe_load(cluster.inventory.read_text())
     flags = content["all"]["vars"]["kubeforge"].setdefault("component_flags", {})
