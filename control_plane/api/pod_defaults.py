@@ -267,27 +267,45 @@ def _default_host_ports(containers: Iterable[Object]) -> None:
                 port["hostPort"] = port.get("containerPort") or 0
 
 
-def _default_pod_level_resources(spec: Object) -> None:
-    """Defaults pod-level hugepage limits and, if the pod has limits, its missing requests."""
-    resources = spec.get("resources")
-    if not resources:
-        return
-    limits, requests = resources.get("limits") or {}, resources.get("requests") or {}
+def default_pod_level_resources(spec: Object) -> None:
+    """Completes a pod's own requests and limits, if it has any, from those of its containers.
+
+    It is not part of ``default_pod``, because it must see what admission has added to the containers.
+    It replaces ``spec["resources"]``, which may be shared.
+
+    Source: kubernetes/kubernetes pkg/api/pod/util.go (DefaultPodLevelResources).
+    """
+    resources = spec.get("resources") or {}
+    limits, requests = dict(resources.get("limits") or {}), dict(resources.get("requests") or {})
     if not limits and not requests:
         return
-    for name, amount in _aggregate_container_resources(spec, "limits").items():
-        if name.startswith("hugepages-") and name not in requests and name not in limits:
-            limits[name] = amount
-    if limits:
-        for name, amount in _aggregate_container_resources(spec, "requests").items():
-            if name in ("cpu", "memory") and name not in requests:
-                requests[name] = amount
-        for name, amount in limits.items():
-            if name in ("cpu", "memory") or name.startswith("hugepages-"):
-                requests.setdefault(name, amount)
-        resources["limits"] = limits
-    if requests:
-        resources["requests"] = requests
+    container_limits = _aggregate_container_resources(spec, "limits")
+    for name, amount in container_limits.items():
+        if name.startswith("hugepages-") and name not in requests:
+            limits.setdefault(name, amount)
+    for name, amount in _aggregate_container_resources(spec, "requests").items():
+        if name in ("cpu", "memory"):
+            requests.setdefault(name, amount)
+    for name in filter(_is_pod_level_resource, limits):
+        requests.setdefault(name, limits[name])
+    for name in filter(_is_pod_level_resource, requests):
+        if name not in limits and name in container_limits and _all_containers_limit(spec, name):
+            exceeds_limits = quantity.compare(requests[name], container_limits[name]) > 0
+            limits[name] = requests[name] if exceeds_limits else container_limits[name]
+    completed = {"limits": limits, "requests": requests}
+    spec["resources"] = resources | {section: amounts for section, amounts in completed.items() if amounts}
+
+
+def _is_pod_level_resource(name: str) -> bool:
+    return name in ("cpu", "memory") or name.startswith("hugepages-")
+
+
+def _all_containers_limit(spec: Object, resource: str) -> bool:
+    return all(
+        resource in ((container.get("resources") or {}).get("limits") or ())
+        for field in ("initContainers", "containers", "ephemeralContainers")
+        for container in spec.get(field) or ()
+    )
 
 
 def _aggregate_container_resources(spec: Object, field: str) -> dict[str, str]:
@@ -343,8 +361,6 @@ def default_pod(obj: Object) -> None:
     _default_requests_from_limits(spec.get("containers") or ())
     if spec.get("initContainers"):
         _default_requests_from_limits(spec["initContainers"])
-    if spec.get("resources"):
-        _default_pod_level_resources(spec)
     if spec.get("hostNetwork"):
         _default_host_ports(spec.get("containers") or ())
         _default_host_ports(spec.get("initContainers") or ())

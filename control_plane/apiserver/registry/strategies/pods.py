@@ -110,12 +110,19 @@ def _copy_apparmor_annotations(context: RequestContext, obj: Object) -> None:
 def prepare_create(context: RequestContext, obj: Object) -> None:
     spec = obj["spec"]
     _copy_apparmor_annotations(context, obj)
+    defaults.default_pod_level_resources(spec)
     status: Object = {"phase": "Pending", "qosClass": qos.class_of_pod_spec(spec)}
     if spec.get("schedulingGates"):
         status["conditions"] = [_scheduling_gated_condition(obj["metadata"].get("creationTimestamp"))]
     obj["status"] = status
     if spec.get("affinity") or spec.get("topologySpreadConstraints"):
         _merge_match_label_keys(obj)
+
+
+def prepare_update(context: RequestContext, new: Object, old: Object) -> None:
+    """Keeps the pod-level resources, which older clients drop."""
+    if new["spec"].get("resources") is None and "resources" in old["spec"]:
+        new["spec"] = {**new["spec"], "resources": old["spec"]["resources"]}
 
 
 def prepare_status_update(context: RequestContext, new: Object, old: Object) -> None:
@@ -162,6 +169,7 @@ STRATEGIES = {
     ("", "pods"): Strategy(
         default=defaults.default_pod,
         prepare_create=(prepare_create,),
+        prepare_update=(prepare_update,),
         validate=pods.validate_pod,
         validate_update=pod_updates.validate_pod_update,
         generation=True,

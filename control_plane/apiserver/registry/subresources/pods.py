@@ -3,7 +3,7 @@
 Source: kubernetes pkg/registry/core/pod/storage/storage.go, pkg/registry/core/pod/strategy.go.
 """
 
-from control_plane.api import errors, meta, qos, validation_names
+from control_plane.api import errors, meta, pod_defaults, qos, validation_names
 from control_plane.api.errors import FieldError, StatusError
 from control_plane.api.meta import GroupVersionKind, Object
 from control_plane.apiserver.registry.generic import GenericRegistry, copy_old_field
@@ -205,7 +205,9 @@ class ResizeRegistry(GenericRegistry):
                     _with_resized_resources(item, target)
                     for item, target in zip(current_containers, desired_containers, strict=True)
                 ]
-        copy_old_field(merged_spec, spec, "resources")
+        if spec.get("resources") is not None:
+            merged_spec["resources"] = spec["resources"]
+        pod_defaults.default_pod_level_resources(merged_spec)
         new["spec"], new["status"] = merged_spec, old.get("status") or {}
         _restore_old_metadata(new, old)
         if merged_spec != old_spec:
