@@ -69,6 +69,7 @@ class GroupSnapshotReconciler(
         self._enqueue_member = look_at
         self._class_informer: Informer[VolumeGroupSnapshotClass] = informers.informer(GROUP_CLASSES)
         self._member_informer: Informer[VolumeSnapshot] = informers.informer(SNAPSHOTS)
+        self._member_content_informer: Informer[VolumeSnapshotContent] = informers.informer(SNAPSHOT_CONTENTS)
         self._pvc_informer: Informer[v1.PersistentVolumeClaim] = context.informers.informer(
             PERSISTENT_VOLUME_CLAIMS
         )
@@ -82,7 +83,7 @@ class GroupSnapshotReconciler(
         self._controller.enqueue(key_of(group))
         name = group_rules.bound_content_name(group) or group_rules.content_name(group)
         self._controller.enqueue(ObjectKey("", name))
-        for member in self._list_members(group):
+        for member in self._member_informer.lister.by_index(_BY_GROUP, str(key_of(group))):
             self._enqueue_member(key_of(member))
 
     async def run(self) -> None:
@@ -93,19 +94,29 @@ class GroupSnapshotReconciler(
     # ---- member snapshots
 
     def _list_members(self, group: VolumeGroupSnapshot) -> list[VolumeSnapshot]:
-        return self._member_informer.lister.by_index(_BY_GROUP, str(key_of(group)))
+        candidates = self._member_informer.lister.by_index(_BY_GROUP, str(key_of(group)))
+        return [snapshot for snapshot in candidates if self._is_member(snapshot, group)]
+
+    def _is_member(self, snapshot: VolumeSnapshot, group: VolumeGroupSnapshot) -> bool:
+        """Checks a snapshot that names the group, and may belong to an earlier group with that name."""
+        if rules.owning_group_name(snapshot):
+            return any(owner.get("uid") == uid_of(group) for owner in owner_references(snapshot))
+        content = self._member_content_informer.lister.get(rules.bound_content_name(snapshot))
+        group_contents = self._group_contents_of(content) if content is not None else []
+        return any(group_rules.is_bound_to(group_content, group) for group_content in group_contents)
+
+    def _group_contents_of(self, content: VolumeSnapshotContent) -> list[VolumeGroupSnapshotContent]:
+        handle = (content.get("status") or {}).get("volumeGroupSnapshotHandle") or ""
+        return self._content_informer.lister.by_index(_BY_HANDLE, f"{content['spec']['driver']}/{handle}")
 
     def group_of_content(self, content: VolumeSnapshotContent) -> VolumeGroupSnapshot | None:
         """Returns the group that a VolumeSnapshotContent belongs to, if any.
 
         Raises: SnapshotError.
         """
-        handle = (content.get("status") or {}).get("volumeGroupSnapshotHandle")
-        if not handle:
+        if not (content.get("status") or {}).get("volumeGroupSnapshotHandle"):
             return None
-        for group_content in self._content_informer.lister.by_index(
-            _BY_HANDLE, f"{content['spec']['driver']}/{handle}"
-        ):
+        for group_content in self._group_contents_of(content):
             reference = group_content["spec"]["volumeGroupSnapshotRef"]
             group = self._group_informer.lister.get(
                 str(reference.get("name")), str(reference.get("namespace"))
@@ -130,10 +141,7 @@ class GroupSnapshotReconciler(
         """Returns why a member cannot be deleted yet, or an empty string."""
         name = rules.group_name(snapshot)
         group = self._group_informer.lister.get(name, namespace_of(snapshot)) if name else None
-        if group is None or any(
-            ref.get("kind") == GROUP_SNAPSHOTS.kind and ref.get("uid") != uid_of(group)
-            for ref in owner_references(snapshot)
-        ):
+        if group is None or not self._is_member(snapshot, group):
             return ""
         return (
             f"deletion of the individual volume snapshot {key_of(snapshot)} is not allowed as it belongs to "

@@ -26,10 +26,16 @@ from control_plane.api.meta import (
     uid_of,
 )
 from control_plane.api.resources import CRON_JOBS, JOBS
+from control_plane.client import identity
 from control_plane.client.controller import Controller
 from control_plane.client.informer import Informer
 from control_plane.controller_manager.context import ControllerContext
-from control_plane.controller_manager.pods import is_namespace_terminating
+from control_plane.controller_manager.pods import (
+    OWNER_INDEX,
+    index_by_controller,
+    is_namespace_terminating,
+    owner_index_key,
+)
 from control_plane.controller_manager.workload import job_metrics
 from control_plane.controller_manager.workload.cronjob_schedule import (
     MANY_MISSED,
@@ -41,15 +47,6 @@ from control_plane.lib import cron
 
 KIND = GroupVersionKind("batch", "v1", "CronJob")
 SCHEDULED_ANNOTATION = "batch.kubernetes.io/cronjob-scheduled-timestamp"
-_BY_CRON_JOB = "cron-job"
-
-
-def _index_by_cron_job(job: v1.Job) -> list[str]:
-    """As in upstream, the owner's name decides, so a recreated CronJob inherits the history."""
-    reference = controller_of(job)
-    if reference is None or reference["kind"] != "CronJob":
-        return []
-    return [str(ObjectKey(namespace_of(job), reference["name"]))]
 
 
 def job_from_template(cron_job: v1.CronJob, scheduled_time: datetime, zone: tzinfo) -> v1.Job:
@@ -121,7 +118,7 @@ class CronJobController:
         )
         self._cron_job_informer: Informer[v1.CronJob] = context.informers.informer(CRON_JOBS)
         self._job_informer: Informer[v1.Job] = context.informers.informer(JOBS)
-        self._job_informer.add_index(_BY_CRON_JOB, _index_by_cron_job)
+        self._job_informer.add_index(OWNER_INDEX, index_by_controller)
         self._cron_job_informer.add_handler(
             on_add=self._on_cron_job_event,
             on_update=self._on_cron_job_updated,
@@ -170,7 +167,7 @@ class CronJobController:
         cached_cron_job = self._cron_job_informer.lister.get_by_key(key)
         if cached_cron_job is None:
             return None
-        jobs = self._job_informer.lister.by_index(_BY_CRON_JOB, str(key))
+        jobs = self._job_informer.lister.by_index(OWNER_INDEX, owner_index_key(cached_cron_job, KIND.kind))
         cron_job = await self._refresh_if_stale(cached_cron_job, jobs)
         status = (cron_job.get("status") or {}).copy()
         wait_seconds, failure = None, None
@@ -199,7 +196,7 @@ class CronJobController:
         active_uids = {item.get("uid") for item in (cron_job.get("status") or {}).get("active") or ()}
         if all(uid_of(job) in active_uids or finished_condition_type(job) for job in jobs):
             return cron_job
-        return await self._client.get(CRON_JOBS, name_of(cron_job), namespace_of(cron_job))
+        return await identity.reread(self._client, CRON_JOBS, cron_job)
 
     async def _prune_active_list(
         self, cron_job: v1.CronJob, jobs: list[v1.Job], status: v1.CronJobStatus

@@ -32,10 +32,15 @@ from control_plane.client.controller import Controller
 from control_plane.client.informer import Informer
 from control_plane.client.rest import STRATEGIC
 from control_plane.controller_manager.context import ControllerContext
-from control_plane.controller_manager.pods import is_pod_terminated
+from control_plane.controller_manager.pods import (
+    OWNER_INDEX,
+    index_by_controller,
+    is_pod_terminated,
+    owner_index_key,
+)
 
 _POD = GroupVersionKind("", "v1", "Pod")
-_BY_CLAIM, _BY_TEMPLATE, _BY_OWNER = "resource-claims", "resource-claim-templates", "owning-pod"
+_BY_CLAIM, _BY_TEMPLATE = "resource-claims", "resource-claim-templates"
 #: The maximum length of a generated name before its random suffix.
 _MAX_BASE_LENGTH = 57
 
@@ -54,11 +59,6 @@ def _index_by_claim(pod: v1.Pod) -> Iterable[str]:
 def _index_by_template(pod: v1.Pod) -> Iterable[str]:
     names = {entry.get("resourceClaimTemplateName") for entry in resource_claims.pod_claim_entries(pod)}
     return {f"{namespace_of(pod)}/{name}" for name in names if name}
-
-
-def _index_by_owner(claim: v1.ResourceClaim) -> Iterable[str]:
-    owner = controller_of(claim)
-    return [owner["uid"]] if owner is not None else []
 
 
 def is_pod_done(pod: v1.Pod) -> bool:
@@ -120,7 +120,7 @@ class ResourceClaimController:
         )
         self._pod_informer.add_index(_BY_CLAIM, _index_by_claim)
         self._pod_informer.add_index(_BY_TEMPLATE, _index_by_template)
-        self._resource_claim_informer.add_index(_BY_OWNER, _index_by_owner)
+        self._resource_claim_informer.add_index(OWNER_INDEX, index_by_controller)
         self._pod_informer.add_handler(
             on_add=self._on_pod_event,
             on_update=lambda _, new: self._on_pod_event(new),
@@ -194,7 +194,7 @@ class ResourceClaimController:
             return None
         if recorded_name and await self._is_claim_owned_by_pod(pod, recorded_name):
             return None
-        for claim in self._resource_claim_informer.lister.by_index(_BY_OWNER, uid_of(pod)):
+        for claim in self._resource_claim_informer.lister.by_index(OWNER_INDEX, owner_index_key(pod, "Pod")):
             if annotations_of(claim).get(ENTRY_ANNOTATION) == entry["name"] and not is_deleting(claim):
                 return claim
         template = self._claim_template_informer.lister.get(template_name, namespace_of(pod))

@@ -200,6 +200,30 @@ async def test_deleting_group_snapshot_deletes_member_snapshots() -> None:
         assert world.names(SNAPSHOTS) == []
 
 
+@pytest.mark.parametrize("is_orphaned", [False, True], ids=["owned-by-the-old-group", "orphaned"])
+async def test_recreated_group_snapshot_does_not_own_the_members_of_its_predecessor(is_orphaned) -> None:
+    world = GroupWorld()
+    world.add_class()
+    world.add_claim("a", app="db")
+    async with world.running(SnapshotController):
+        await world.group()
+        await world.simulate_snapshot_taken()
+        (member,) = world.names(SNAPSHOTS)
+        spec = world.find(GROUP_SNAPSHOTS, "g")["spec"]
+        await world.delete_and_settle(GROUP_SNAPSHOTS, "g")
+        if is_orphaned:
+            await world.change(SNAPSHOTS, member, {"metadata": {"ownerReferences": None}})
+        meta = {"name": "g", "namespace": "ns", "uid": "later"}
+        world.store(GROUP_SNAPSHOTS, {"metadata": meta, "spec": spec}, "ADDED")
+        await world.clock.advance(LOOK)
+        await world.delete_group_snapshot()
+        assert "deletionTimestamp" in world.group_content("later")["metadata"]
+        assert "deletionTimestamp" not in world.find(SNAPSHOTS, member)["metadata"]
+        await world.delete(SNAPSHOTS, member, "ns")
+        await world.clock.advance(0)
+        assert "SnapshotDeletePending" not in world.events()
+
+
 async def test_retain_policy_keeps_contents_after_group_snapshot_deletion() -> None:
     world = GroupWorld()
     world.add_class(policy="Retain")

@@ -152,18 +152,38 @@ def finished_job_of(owner_uid: str) -> Object:
     return {"metadata": metadata, "status": {"conditions": [{"type": "Complete", "status": "True"}]}}
 
 
-@pytest.mark.parametrize(
-    ("owner_uid", "metadata"),
-    [("earlier", {}), ("u", {"deletionTimestamp": "2026-01-01T00:00:00Z"})],
-    ids=["job-of-a-recreated-cron-job", "terminating-cron-job"],
-)
-async def test_cron_job_history_limit_deletes_finished_jobs(owner_uid: str, metadata: Object) -> None:
+async def test_history_limit_of_terminating_cron_job_deletes_finished_jobs() -> None:
     world, owner = World(), cron_job(successfulJobsHistoryLimit=0)
-    owner["metadata"] |= metadata
+    owner["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z"
     world.store(CRON_JOBS, owner)
-    world.store(JOBS, finished_job_of(owner_uid))
+    world.store(JOBS, finished_job_of("u"))
     async with world.running(CronJobController):
         assert world.names(JOBS) == []
+
+
+async def test_recreated_cron_job_leaves_the_jobs_of_its_predecessor_alone() -> None:
+    world, finished = World(), finished_job_of("earlier")
+    finished["status"]["completionTime"] = "2025-01-01T00:00:00Z"
+    world.store(CRON_JOBS, cron_job(successfulJobsHistoryLimit=0, suspend=True))
+    world.store(JOBS, finished)
+    world.store(JOBS, {"metadata": {**finished["metadata"], "name": "c-2"}})
+    async with world.running(CronJobController):
+        assert (world.names(JOBS), world.events()) == (["c-1", "c-2"], [])
+        assert not world.find(CRON_JOBS, "c").get("status")
+
+
+async def test_cron_job_that_is_recreated_during_a_sync_inherits_no_jobs() -> None:
+    world, finished = World(), finished_job_of("u")
+    world.store(CRON_JOBS, cron_job(suspend=True))
+    world.store(JOBS, finished)
+    async with world.running(CronJobController):
+        # The cache still has the old CronJob when an unknown Job makes the controller read it again.
+        recreated = cron_job(successfulJobsHistoryLimit=0, suspend=True)
+        recreated["metadata"] |= {"uid": "later", "resourceVersion": "99"}
+        world.objects["cronjobs", "ns", "c"] = recreated
+        world.store(JOBS, {"metadata": {**finished["metadata"], "name": "c-2"}}, "ADDED")
+        await world.clock.advance(0)
+        assert (world.names(JOBS), world.events()) == (["c-1", "c-2"], [])
 
 
 async def test_a_finished_job_adopts_no_pods() -> None:

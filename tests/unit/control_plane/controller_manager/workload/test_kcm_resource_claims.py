@@ -58,6 +58,19 @@ async def test_resource_claim_is_reused_after_failed_pod_status_update() -> None
         assert world.find(PODS, "p")["status"]["resourceClaimStatuses"][0]["resourceClaimName"] == name
 
 
+async def test_resource_claim_in_another_namespace_is_not_taken_for_the_pods_own() -> None:
+    world = World()
+    template(world)
+    uid = pod(world, "p", resourceClaimTemplateName="one-gpu")["metadata"]["uid"]
+    owners = [{"apiVersion": "v1", "kind": "Pod", "name": "p", "uid": uid, "controller": True}]
+    claim(world, "foreign", namespace="other", ownerReferences=owners, annotations={ENTRY_ANNOTATION: "gpu"})
+    writes = iter(range(5))  # Otherwise it would be recorded in the pod's status again and again.
+    world.fail = lambda request: request == "patch pods" and next(writes)
+    async with world.running(ResourceClaimController):
+        (status,) = world.find(PODS, "p")["status"]["resourceClaimStatuses"]
+        assert status["resourceClaimName"].startswith("p-gpu-")
+
+
 async def test_resource_claim_is_deallocated_when_last_pod_finishes() -> None:
     world = World()
     first, second = (pod(world, name, node="n", resourceClaimName="shared") for name in ("a", "b"))
