@@ -49,7 +49,7 @@ FLAG_SET: Final = FlagSet(
             "pod-interface-name-prefix", help="name prefix of the pods' interfaces, for InterfaceNamePrefix"
         ),
         Flag("masquerade-all", "bool", False, "masquerade all traffic to cluster IPs"),
-        Flag("nodeport-addresses", "strings", (), "CIDRs of node-port addresses (default: the node's)"),
+        Flag("nodeport-addresses", "strings", (), "addresses of NodePorts: CIDRs, primary, localhost or all"),
         Flag("oom-score-adj", "int", -999, "the oom-score-adj value of this process"),
         # Connection tracking
         Flag(

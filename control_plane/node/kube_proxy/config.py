@@ -7,6 +7,7 @@ Source: k8s.io/kube-proxy/config/v1alpha1 (types.go), pkg/proxy/apis/config/v1al
 """
 
 import ipaddress
+from collections.abc import Iterator, Sequence
 from typing import Any
 
 import msgspec
@@ -35,6 +36,9 @@ __all__ = [
 API_VERSION = "kubeproxy.config.k8s.io/v1alpha1"
 _HEALTHZ_PORT = 10256
 _METRICS_PORT = 10249
+#: The CIDRs that the keywords of ``nodePortAddresses`` stand for. Those of ``primary`` depend on the Node.
+_NODE_PORT_KEYWORDS = {"primary": (), "localhost": ("127.0.0.0/8", "::1/128"), "all": ("0.0.0.0/0", "::/0")}
+_LOCALHOST_WARNING = "nodePortAddresses: only the iptables mode serves NodePorts on localhost"
 _IPVS_DEPRECATION_WARNING = (
     "mode ipvs is deprecated, and Kubernetes supports it only until 1.42; switch to nftables before then"
 )
@@ -181,6 +185,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     node_port_addresses: tuple[str, ...]
     #: Without nodePortAddresses, whether NodePorts use all local addresses or only the Node's.
     node_ports_everywhere: bool
+    #: Whether nodePortAddresses has the keyword ``primary``.
+    node_ports_on_node_ips: bool
     localhost_node_ports: bool | None
     virtual_servers: IpvsSettings
     conntrack: ConntrackConfiguration
@@ -203,6 +209,24 @@ def _canonical_cidr(text: str) -> str:
         raise UsageError(f"not a CIDR: {error}") from error
 
 
+def _node_port_cidrs(entries: Sequence[str]) -> Iterator[str]:
+    """Yields the CIDRs of ``nodePortAddresses``, with its keywords expanded.
+
+    Raises: UsageError.
+    """
+    for entry in filter(None, entries):
+        if entry not in _NODE_PORT_KEYWORDS:
+            try:
+                yield _canonical_cidr(entry)
+            except UsageError as error:
+                expected = f"a valid CIDR or one of the keywords {', '.join(map(repr, _NODE_PORT_KEYWORDS))}"
+                raise UsageError(f"nodePortAddresses: {entry!r} must be {expected}") from error
+        elif entries.count(entry) > 1:
+            raise UsageError(f"nodePortAddresses: {entry!r} is listed twice")
+        else:
+            yield from _NODE_PORT_KEYWORDS[entry]
+
+
 def _validate_configuration(config: KubeProxyConfiguration) -> None:
     """Rejects invalid and unsupported settings.
 
@@ -214,11 +238,7 @@ def _validate_configuration(config: KubeProxyConfiguration) -> None:
         )
     if config.windows_run_as_service:
         raise UsageError("windowsRunAsService is not supported by KubeForge")
-    for cidr in (*(config.node_port_addresses or ()), *config.cluster_cidr.split(",")):
-        if cidr in ("primary", ""):
-            continue
-        _canonical_cidr(cidr)
-    cidrs = [cidr for cidr in config.cluster_cidr.split(",") if cidr]
+    cidrs = [_canonical_cidr(cidr) for cidr in config.cluster_cidr.split(",") if cidr]
     if len(cidrs) != len({":" in cidr for cidr in cidrs}):
         raise UsageError(f"clusterCIDR: {config.cluster_cidr} has more than one network of an IP family")
     for section in ("nftables", "iptables"):
@@ -461,7 +481,8 @@ def build_settings(values: Values) -> Settings:
         masquerade_bit=14 if bit is None else bit,
         sync_period=_parse_period(f"{mode}.syncPeriod", periods.sync_period, 30.0),
         min_sync_period=_parse_period(f"{mode}.minSyncPeriod", periods.min_sync_period, 1.0),
-        node_port_addresses=tuple(_canonical_cidr(item) for item in addresses if item not in ("primary", "")),
+        node_port_addresses=tuple(_node_port_cidrs(addresses)),
+        node_ports_on_node_ips="primary" in addresses,
         node_ports_everywhere=mode != NFTABLES and "primary" not in addresses,
         localhost_node_ports=config.iptables.localhost_node_ports,
         virtual_servers=_parse_ipvs_settings(config.ipvs),
@@ -472,6 +493,7 @@ def build_settings(values: Values) -> Settings:
         profiling=config.enable_profiling,
         warnings=(
             *((_IPVS_DEPRECATION_WARNING,) if mode == IPVS else ()),
+            *((_LOCALHOST_WARNING,) if mode != IPTABLES and "localhost" in addresses else ()),
             *_check_feature_gates(config),
             *_other_mode_flag_warnings(values, mode),
             *configfile.ignored_connection_settings(config.client_connection, ClientConnection()),

@@ -18,6 +18,10 @@ async def select_addresses(
     ranges = [ipaddress.ip_network(cidr) for cidr in configured_cidrs if (":" in cidr) == ipv6]
     if not configured_cidrs and not settings.node_ports_everywhere:
         return node_ips(), False
+    if settings.node_ports_on_node_ips:
+        ranges += map(ipaddress.ip_network, node_ips())
+        if not ranges:
+            return [], False
     all_addresses = settings.mode != IPVS and (not ranges or any(cidr.prefixlen == 0 for cidr in ranges))
     return await _local_addresses(ranges, ipv6=ipv6), all_addresses
 

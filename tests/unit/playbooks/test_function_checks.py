@@ -46,6 +46,9 @@ def test_verification_crosses_nodes_whenever_there_are_two(names: str, nodes: tu
         ("nodePortAddresses: ['0.0.0.0/0']\n", ["192.0.2.11"]),
         ("nodePortAddresses: [2001:db8::/64]\n", ["192.0.2.11"]),
         ("nodePortAddresses: [127.0.0.0/8]\n", []),
+        ("nodePortAddresses: [localhost]\n", []),
+        ("nodePortAddresses: [localhost, primary]\n", ["192.0.2.11"]),
+        ("nodePortAddresses: [203.0.113.0/24, all]\n", ["192.0.2.11"]),
     ],
 )
 def test_node_ports_are_tested_where_they_are_configured(

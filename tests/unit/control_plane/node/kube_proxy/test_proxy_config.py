@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from control_plane.component_base.flags import UsageError
-from control_plane.node.kube_proxy import conntrack_settings
+from control_plane.node.kube_proxy import conntrack_settings, interfaces, node_port_addresses
 from control_plane.node.kube_proxy.config import (
     FLAG_SET,
     ConntrackConfiguration,
@@ -88,6 +88,8 @@ def test_the_configuration_that_kubeadm_generates_loads_with_upstreams_defaults(
         pytest.param("clusterCidr: 10.0.0.0/8", "did you mean 'clusterCIDR'", id="misspelt"),
         pytest.param("detectLocalMode: BridgeInterface", "detectLocal.bridgeInterface", id="no-bridge"),
         pytest.param("detectLocalMode: Magic", "detectLocalMode 'Magic'", id="detect-mode"),
+        pytest.param("nodePortAddresses: [local]", "CIDR or one of the keywords", id="keyword"),
+        pytest.param("nodePortAddresses: [all, all]", "nodePortAddresses: 'all' is listed twice", id="twice"),
         pytest.param("oomScoreAdj: 2000", "oomScoreAdj", id="oom"),
         pytest.param("configSyncPeriod: often", "configSyncPeriod", id="period"),
         pytest.param("featureGates: {X: true}", "featureGates", id="gates"),
@@ -147,6 +149,8 @@ def test_ipvs_mode_uses_masquerade_settings_of_iptables_section(tmp_path: Path) 
         ("iptables: {localhostNodePorts: false}", False),
         ("nodePortAddresses: [10.0.0.0/8]", False),
         ("nodePortAddresses: [primary]", False),
+        ("nodePortAddresses: [primary, localhost]", True),
+        ("nodePortAddresses: [all]", True),
         ("nodePortAddresses: [10.0.0.0/8, 127.0.0.1/32]", True),
         ("nodePortAddresses: ['fd00::/8']", True),
     ],
@@ -158,6 +162,33 @@ def test_localhost_node_ports_are_enabled_unless_excluded(tmp_path: Path, lines:
     switch.write_text("0\n")
     assert localhost.enable_localhost_node_ports(settings, switch) is expected
     assert switch.read_text().strip() == str(int(expected))
+
+
+@pytest.mark.parametrize(
+    ("entries", "ipv6", "addresses", "everywhere"),
+    [
+        ("primary", False, ["192.0.2.1"], False),
+        ("localhost", False, ["127.0.0.1"], False),
+        ("localhost", True, ["::1"], False),
+        ("primary, localhost", False, ["127.0.0.1", "192.0.2.1"], False),
+        ("10.0.0.0/8, primary", False, ["10.0.0.1", "192.0.2.1"], False),
+        ("primary, 10.0.0.0/8", True, ["2001:db8::1"], False),
+        ("primary, all", False, ["10.0.0.1", "127.0.0.1", "192.0.2.1"], True),
+        ("all", True, ["2001:db8::1", "::1", "fd00::1"], True),
+    ],
+)
+async def test_node_port_address_keywords_can_be_combined_with_cidrs(
+    tmp_path: Path, monkeypatch, entries: str, ipv6: bool, addresses: list[str], everywhere: bool
+) -> None:
+    primary, *others = ("2001:db8::1", "::1", "fd00::1") if ipv6 else ("192.0.2.1", "127.0.0.1", "10.0.0.1")
+
+    async def addresses_by_interface(*, ipv6: bool) -> dict[str, set[str]]:
+        return {"eth0": {primary, *others}}
+
+    monkeypatch.setattr(interfaces, "addresses_by_interface", addresses_by_interface)
+    settings = load(tmp_path, f"{HEAD}nodePortAddresses: [{entries}]\n")
+    selected = await node_port_addresses.select_addresses(settings, lambda: [primary], ipv6=ipv6)
+    assert selected == (addresses, everywhere)
 
 
 def test_missing_route_localnet_fails_only_if_explicitly_requested(

@@ -215,7 +215,7 @@ def configured_node_port_ranges(service: Service) -> list[str]:
         return [cidr for cidr in service.flag("nodeport-addresses").split(",") if cidr]
     with open(service.flag("config"), encoding="utf-8") as file:
         match = re.search(r"^nodePortAddresses:(.*(?:\n[ -].*)*)", file.read(), re.MULTILINE)
-    return re.findall(r"[0-9a-fA-F:.]+/\d+|primary", match[1]) if match else []
+    return re.findall(r"[0-9a-fA-F:.]+/\d+|primary|localhost|all", match[1]) if match else []
 
 
 def node_port_addresses(ranges: list[str], address: str, local_addresses: list[str]) -> list[str]:
@@ -224,7 +224,10 @@ def node_port_addresses(ranges: list[str], address: str, local_addresses: list[s
     There are none if the ranges select only loopback, which keeps NodePorts off the network on purpose.
     """
     primary = ipaddress.ip_address(address)
-    networks = [ipaddress.ip_network(cidr, strict=False) for cidr in ranges if cidr != "primary"]
+    if "primary" in ranges or "all" in ranges:
+        return [address]
+    loopback = "127.0.0.0/8" if primary.version == 4 else "::1/128"
+    networks = [ipaddress.ip_network(cidr.replace("localhost", loopback), strict=False) for cidr in ranges]
     local_ips = [ipaddress.ip_address(text) for text in local_addresses]
     selected = [ip for ip in local_ips if any(ip in network for network in networks)]
     own_family = [network for network in networks if network.version == primary.version]
