@@ -21,6 +21,7 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
     route_reconciliation_period: float = 10.0
     concurrent_service_syncs: int = 1
     concurrent_node_syncs: int = 1
+    concurrent_node_lifecycle_syncs: int = 1
 
 
 class CloudContext(msgspec.Struct, frozen=True, kw_only=True):

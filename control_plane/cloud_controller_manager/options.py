@@ -67,6 +67,7 @@ FLAG_SET = FlagSet(
             Flag("route-reconciliation-period", "duration", 10.0, "how often routes are reconciled"),
             Flag("concurrent-service-syncs", "int", 1, "number of Services to sync concurrently"),
             Flag("concurrent-node-syncs", "int", 1, "number of nodes to sync concurrently"),
+            Flag("concurrent-node-lifecycle-syncs", "int", 1, "number of instances to check concurrently"),
             *mark_no_effect(
                 "changes are handled immediately", Flag("min-resync-period", "duration", 43200.0)
             ),
@@ -115,7 +116,7 @@ def options_from_flags(values: Values) -> Options:
         networks = [str(ipaddress.ip_network(text)) for text in values.get_string_list("cluster-cidr")]
     except ValueError as error:
         raise UsageError(f"--cluster-cidr: {error}") from error
-    for flag in ("concurrent-service-syncs", "concurrent-node-syncs"):
+    for flag in ("concurrent-service-syncs", "concurrent-node-syncs", "concurrent-node-lifecycle-syncs"):
         if values.get_int(flag) < 1:
             raise UsageError(f"--{flag} must be at least 1")
     return Options(
@@ -128,4 +129,5 @@ def options_from_flags(values: Values) -> Options:
         route_reconciliation_period=values.get_duration_seconds("route-reconciliation-period"),
         concurrent_service_syncs=values.get_int("concurrent-service-syncs"),
         concurrent_node_syncs=values.get_int("concurrent-node-syncs"),
+        concurrent_node_lifecycle_syncs=values.get_int("concurrent-node-lifecycle-syncs"),
     )

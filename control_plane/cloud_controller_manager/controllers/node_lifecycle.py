@@ -3,7 +3,9 @@
 Source: k8s.io/cloud-provider/controllers/nodelifecycle/node_lifecycle_controller.go.
 """
 
+import asyncio
 import logging
+from collections.abc import Iterator
 
 from control_plane.api import meta
 from control_plane.api.errors import StatusError, is_conflict, is_not_found
@@ -29,6 +31,7 @@ class NodeLifecycleController:
         self._recorder = context.recorder
         self._clock = context.clock
         self._period_seconds = context.options.node_monitor_period
+        self._worker_count = context.options.concurrent_node_lifecycle_syncs
         self._node_informer = context.informers.informer(NODES)
 
     async def run(self) -> None:
@@ -39,7 +42,13 @@ class NodeLifecycleController:
 
     async def monitor_nodes(self) -> None:
         """Checks every Node once."""
-        for node in self._node_informer.lister.list():
+        nodes = iter(self._node_informer.lister.list())
+        async with asyncio.TaskGroup() as group:
+            for _ in range(self._worker_count):
+                group.create_task(self._check_nodes(nodes), name="cloud-node-lifecycle")
+
+    async def _check_nodes(self, nodes: Iterator[Object]) -> None:
+        for node in nodes:
             try:
                 await self._check_node(node)
             except CloudError as error:

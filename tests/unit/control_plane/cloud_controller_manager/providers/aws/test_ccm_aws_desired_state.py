@@ -143,6 +143,7 @@ def test_terminating_or_excluded_nodes_are_not_load_balancer_targets() -> None:
     [
         ([], "--cloud-provider cannot be empty"),
         (["--cloud-provider=aws", "--concurrent-node-syncs=0"], "must be at least 1"),
+        (["--cloud-provider=aws", "--concurrent-node-lifecycle-syncs=0"], "must be at least 1"),
         (["--cloud-provider=aws", "--cluster-cidr=x"], "--cluster-cidr"),
         (["--cloud-provider=aws", "--controllers=servce"], "did you mean service"),
         (["--cloud-provider=aws", "--leader-elect-lease-duration=5s"], "must be greater"),
