@@ -283,6 +283,7 @@ ALIASES = {
     "root-ca-cert-publisher": "root-ca-certificate-publisher-controller",
     "ephemeral-volume": "ephemeral-volume-controller",
     "resource-claim-controller": "resourceclaim-controller",
+    "svm": "storage-version-migrator-controller",
     "legacy-service-account-token-cleaner": "legacy-serviceaccount-token-cleaner-controller",
 }
 

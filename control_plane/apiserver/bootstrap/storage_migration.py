@@ -121,25 +121,32 @@ class Migrator:
         await self._update_crd_condition(crd, RUNNING, name)
         await self._update_migration_status(name, RUNNING, _RUNNING_MESSAGE, revision)
         target = writer.ResourceId(group, resource.version, plural)
-        count = 0
-        for entry in self._store.scan(resource.storage_prefix):
+        entries = self._store.scan(resource.storage_prefix)
+        count, total = 0, len(entries)
+        for position, entry in enumerate(entries):
             try:
                 await self._writer.update(target, entry.namespace, entry.name, lambda obj: obj)
             except errors.StatusError as error:
                 # After a conflict, another write has stored the object in the current version.
                 if errors.is_not_found(error) or errors.is_conflict(error):
                     continue
+                remaining = f"{total - position}/{total}"
                 if error.code in _TRANSIENT_CODES:
+                    progress = f"{_RUNNING_MESSAGE}, {remaining} objects not yet migrated"
+                    message = f"{progress}; transient error: {error}"
+                    await self._update_migration_status(name, RUNNING, message)
                     raise
+                problem = f"unhandled error: {meta.ObjectKey(entry.namespace, entry.name)}: {error}"
+                message = f"{remaining} not yet migrated. migration encountered {problem}"
                 await self._update_crd_condition(crd, FAILED, name)
-                await self._update_migration_status(name, FAILED, f"{entry.key}: {error}")
+                await self._update_migration_status(name, FAILED, message)
                 return
             except NotFound:
                 continue
             count += 1
         log.info("storage version migration %s has seen %d objects of %s", name, count, plural)
         await self._update_crd_condition(crd, SUCCEEDED, name)
-        await self._update_migration_status(name, SUCCEEDED, "")
+        await self._update_migration_status(name, SUCCEEDED, _COMPLETED["message"])
 
     async def _wait_or_fail(self, migration: Object, resource: scheme.Resource | None, wanted: str) -> None:
         """Handles a migration whose resource is not stored. An unknown resource may still appear."""

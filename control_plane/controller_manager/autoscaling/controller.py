@@ -294,8 +294,8 @@ class HorizontalPodAutoscalerController:
             and any(other_selector.matches(labels_of(pod)) for pod in pods)
         ]
         if len(conflicting_hpas) > 1:
-            hpa_names = " ".join(sorted(conflicting_hpas))
-            message = f"pods by selector {text} are controlled by multiple HPAs: [{hpa_names}]"
+            hpa_names = " ".join(sorted(conflicting_hpas)[:2])
+            message = f"pods by selector {text} are controlled by more than one HPA (e.g. [{hpa_names}])"
             raise _invalid_selector_error("AmbiguousSelector", message)
         desired_replicas = int(scale["spec"].get("replicas") or 0)
         current_replicas = int((scale.get("status") or {}).get("replicas") or 0)

@@ -212,7 +212,7 @@ class Proposals:
         spec = metric_spec["object"]
         metric, described_object = spec["metric"], spec["describedObject"]
         name, kind, metric_target = metric["name"], described_object["kind"], _object_target(spec)
-        prefix = f"unable to get metric {name}: {kind} on {target.namespace} {described_object['name']}/"
+        prefix = f"unable to get metric {name} on {kind} {target.namespace}/{described_object['name']}: "
         with _prefix_error_message(prefix):
             resource = await self._described_resource(described_object)
             value = await self._metrics_client.get_object_metric(

@@ -7,20 +7,23 @@ from control_plane.apiserver.bootstrap import storage_migration
 from tests.component.apiserver.registry.registry_api import Api
 
 _MIGRATIONS = {"resource": "storageversionmigrations", "group": "storagemigration.k8s.io"}
+_SUCCEEDED = ("Succeeded", "Migration completed")
+_RETRIED = ("Running", "The migration is running, 1/1 objects not yet migrated; transient error: injected")
+_FAILED = ("Failed", "1/1 not yet migrated. migration encountered unhandled error: default/a: injected")
 
 
 @pytest.mark.parametrize(
     ("code", "states"),
     [
-        *((code, ["Running", "Succeeded"]) for code in (429, 500, 503, 504)),
-        (409, ["Succeeded", "Succeeded"]),
-        (422, ["Failed", "Failed"]),
+        *((code, [_RETRIED, _SUCCEEDED]) for code in (429, 500, 503, 504)),
+        (409, [_SUCCEEDED, _SUCCEEDED]),
+        (422, [_FAILED, _FAILED]),
     ],
 )
 async def test_migration_is_retried_after_a_transient_error(api: Api, monkeypatch, code, states) -> None:
-    async def state(name: str) -> str:
-        migration = await api.get(name=name, namespace="", **_MIGRATIONS)
-        return next(item["type"] for item in migration["status"]["conditions"] if item["status"] == "True")
+    async def state(name: str) -> tuple[str, str]:
+        conditions = (await api.get(name=name, namespace="", **_MIGRATIONS))["status"]["conditions"]
+        return next((item["type"], item["message"]) for item in conditions if item["status"] == "True")
 
     async def fail_once(*arguments, **keywords):
         monkeypatch.undo()
@@ -38,7 +41,7 @@ async def test_migration_is_retried_after_a_transient_error(api: Api, monkeypatc
     resource = api.registries.catalog.find_resource(version="v1", **_MIGRATIONS)
     for expected in states:
         await migrator._run_pending_migrations(resource.storage_prefix)
-        assert (await state("configmaps"), await state("secrets")) == (expected, "Succeeded")
+        assert (await state("configmaps"), await state("secrets")) == (expected, _SUCCEEDED)
 
 
 async def test_migration_of_an_unknown_resource_fails_after_a_minute(api: Api) -> None:

@@ -44,8 +44,8 @@ def event_messages(world: ExternalMetricWorld) -> dict[str, str]:
                 "type": "Object",
                 "object": {"metric": {"name": "qps"}, "describedObject": SERVICE, "target": TARGET},
             },
-            "failed to get object metric value: failed to get qps object metric: unable to get metric qps: "
-            "Service on ns web/unable to fetch metrics from custom metrics API: the custom metrics API "
+            "failed to get object metric value: failed to get qps object metric: unable to get metric qps "
+            "on Service ns/web: unable to fetch metrics from custom metrics API: the custom metrics API "
             "server returned 0 results when we asked for exactly one",
         ),
         (
