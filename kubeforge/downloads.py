@@ -25,6 +25,8 @@ _PAUSES = (1.0, 2.0, 4.0)
 """Seconds before each further attempt, unless the server asks for more."""
 _MAX_PAUSE = 60.0
 _CHUNK_BYTES = 2**22
+_UNKNOWN_ISSUER = range(18, 22)
+"""OpenSSL's codes for a chain that ends at no trusted certificate."""
 _BROKEN = (ConnectionResetError, ConnectionAbortedError, BrokenPipeError, ssl.SSLEOFError)
 
 
@@ -153,4 +155,6 @@ def _cause(error: Exception) -> str:
     if isinstance(error, urllib.error.HTTPError):
         return f"the server responds with {error.code} {error.reason}"
     cause = error.reason if isinstance(error, urllib.error.URLError) else error
+    if isinstance(cause, ssl.SSLCertVerificationError) and cause.verify_code in _UNKNOWN_ISSUER:
+        return "the server's certificate is from an unknown CA; if that is your company's, set trusted_cas"
     return getattr(cause, "strerror", None) or str(cause) or type(cause).__name__

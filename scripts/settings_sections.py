@@ -83,7 +83,7 @@ SECTIONS = (
     ),
     Section("Each of `metal_load_balancer.pools`", kind=metal.MetalPool),
     Section("Cluster DNS", keys=("dns",)),
-    Section("HTTP proxy", keys=("http_proxy",)),
+    Section("HTTP proxy and CAs", keys=("http_proxy", "trusted_cas")),
     Section("Ingresses", keys=("gateway",)),
     Section("Volumes on the nodes' disks", keys=("node_storage", "volume_tools")),
     Section(

@@ -17,7 +17,7 @@ from typing import Annotated, NoReturn
 import typer
 
 from kubeforge import data_loss, errors, progress
-from kubeforge.cli import error_reporting, inventories, live, output, sudo_user
+from kubeforge.cli import error_reporting, host_trust, inventories, live, output, sudo_user
 from kubeforge.cli.error_reporting import console as console
 from kubeforge.cli.error_reporting import stderr as stderr
 from kubeforge.cli.signals import interrupt_on_signals
@@ -43,6 +43,7 @@ def open_cluster(given: InventoryOption) -> tuple[model.Inventory, states.Cluste
     Raises: errors.ConfigError, errors.StateError.
     """
     inventory = load.load(inventories.sources_or_default(given), strict=False)
+    host_trust.apply(inventory.settings)
     state = states.ClusterState.for_inventory(inventory.path, inventory.settings.name)
     try:  # A state that cannot be read must not be taken for a missing one.
         with contextlib.suppress(FileNotFoundError, NotADirectoryError):

@@ -11,7 +11,7 @@ import typer
 
 from kubeforge import errors, progress
 from kubeforge.change.step import Context
-from kubeforge.cli import common, inventories, output, signals
+from kubeforge.cli import common, host_trust, inventories, output, signals
 from kubeforge.consent import Consent
 from kubeforge.inventory import load, model
 from kubeforge.state import local as states
@@ -33,7 +33,7 @@ def watch(
     if install:
         _install_systemd_unit(sources, report=report)
         return
-    watcher = loop.Watch(lambda: load.load(sources), _pipeline_context, _print_line, report=report)
+    watcher = loop.Watch(lambda: _load_and_trust(sources), _pipeline_context, _print_line, report=report)
     with signals.interrupt_on_signals():
         try:
             watcher.run()
@@ -42,6 +42,12 @@ def watch(
             _print_line(f"stopped{'' if report else hint}")
         finally:
             watcher.close()
+
+
+def _load_and_trust(sources: model.Sources) -> model.Inventory:
+    inventory = load.load(sources)
+    host_trust.apply(inventory.settings)
+    return inventory
 
 
 def _print_line(text: str) -> None:

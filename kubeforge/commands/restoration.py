@@ -36,7 +36,7 @@ _RESTORED_HINT = (
 )
 _SITE_SETTINGS = (
     *("provider", "local", "libvirt", "cloud", "allow_untested_os"),
-    *("api", "metal_load_balancer", "http_proxy"),
+    *("api", "metal_load_balancer", "http_proxy", "trusted_cas"),
 )
 """What depends on where the machines are, and so may have to change with them."""
 

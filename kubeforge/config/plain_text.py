@@ -18,8 +18,7 @@ _ESCAPED_SETTINGS = (
     ("dns", "resolv_conf"),
     *(("addons",), ("cloud",), ("local", "pools"), ("logs",), ("registries",), ("scheduler",)),
     *(("backup", "s3"), ("backup", "schedule"), ("network", "bgp"), ("watch",), ("component_flags",)),
-    ("http_proxy",),
-    ("notifications",),
+    *(("http_proxy",), ("trusted_cas",), ("notifications",)),
     ("libvirt", "pools"),
 )
 """Settings that are parsed, or written as JSON or YAML, and may hold certificates or scripts. Flags have

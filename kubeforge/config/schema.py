@@ -97,6 +97,9 @@ class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Cluster DNS."""
     http_proxy: HttpProxySettings = HttpProxySettings()
     """The HTTP proxy for apt and containerd."""
+    trusted_cas: str = ""
+    """[Your company's CA certificates](install.md#company-cas) (PEM), which are trusted besides the
+    system's."""
     metal_load_balancer: metal.MetalLoadBalancerSettings = metal.MetalLoadBalancerSettings()
     """Addresses for Services of type LoadBalancer outside clouds."""
     node_storage: disks.NodeStorageSettings = disks.NodeStorageSettings()

@@ -22,6 +22,7 @@ from kubeforge.config import (
     runtimes,
     schema,
     tracing,
+    trusted_cas,
     volume_tools,
 )
 from kubeforge.config import local_machines as sizes
@@ -181,6 +182,11 @@ def cluster_variables(inventory: model.Inventory, state: states.ClusterState) ->
         **_runtime_variables(settings),
         **({"kubeforge_detects_nvidia": True} if inventory.detects_nvidia_runtime else {}),
         **tracing.ansible_variables(settings.tracing),
+        **(
+            {"kubeforge_trusted_cas": trusted_cas.to_pem(settings.trusted_cas)}
+            if settings.trusted_cas
+            else {}
+        ),
         **firewall.cluster_variables(inventory, state),
         "kubeforge_feature_gates": dict(settings.feature_gates),
         "kubeforge_network_mode": settings.network.mode,

@@ -26,6 +26,7 @@ from kubeforge.config import (
     scheduler,
     schema,
     tracing,
+    trusted_cas,
 )
 from kubeforge.inventory import (
     clouds,
@@ -87,6 +88,7 @@ def validate_inventory(inventory: model.Inventory, locate: decode.LocateKey) -> 
         _validate_dns,
         _validate_gateway,
         _validate_http_proxy,
+        _validate_trusted_cas,
         validate_load_balancer_pools.validate_load_balancer_pools,
         validate_kubelets.validate_kubelet_settings,
         upstream.validate_upstream_settings,
@@ -145,6 +147,14 @@ def _validate_gateway(inventory: model.Inventory) -> Problems:
 def _validate_http_proxy(inventory: model.Inventory) -> Problems:
     for name, problem in http_proxy.validate_settings(inventory.settings.http_proxy):
         yield _setting_path("http_proxy", name), problem
+
+
+def _validate_trusted_cas(inventory: model.Inventory) -> Problems:
+    try:
+        if inventory.settings.trusted_cas:
+            trusted_cas.to_pem(inventory.settings.trusted_cas)
+    except ValueError as error:
+        yield _setting_path("trusted_cas"), str(error)
 
 
 def _validate_logs(inventory: model.Inventory) -> Problems:

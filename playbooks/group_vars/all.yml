@@ -44,6 +44,7 @@ base_firewall_exposes_pods: "{{ kubeforge_exposes_pods | default(false) }}"
 base_firewall_without_metadata: "{{ kubeforge_pod_networks if kubeforge_hardened and inventory_hostname in groups.cluster else '' }}"
 base_volume_packages: "{{ kubeforge_volume_packages | default([]) if inventory_hostname in groups.cluster else [] }}"
 base_apt_proxy: "{{ kubeforge_apt_proxy | default({}) }}"
+base_trusted_cas: "{{ kubeforge_trusted_cas | default('') }}"
 base_units: "{{ kubeforge_units + kubeforge_announcer_units + ['kube-network-bird', 'kubeforge-firewall'] }}"
 base_identity: "{{ kubeforge_identity | default({}) }}"
 
@@ -66,6 +67,7 @@ containerd_images: >-
      | map('regex_replace', '^', kubeforge_bundle_dir ~ '/images/'))) | dict2items(key_name='name', value_name='tar') }}
 containerd_registries: "{{ kubeforge_registries }}"
 containerd_registry_logins: "{{ kubeforge_registry_logins }}"
+containerd_trusted_cas: "{{ base_trusted_cas }}"
 containerd_proxy_environment: "{{ kubeforge_proxy_environment | default({}) }}"
 containerd_runtimes: >-
   {{ kubeforge_runtimes | default([]) + ([{'name': 'nvidia', 'path': kubeforge_machine.nvidia_runtime}]

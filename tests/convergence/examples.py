@@ -142,6 +142,7 @@ FEATURES = {
             "http_proxy.username": "example",
             "http_proxy.password": "example",
             "http_proxy.no_proxy": MIRROR_HOSTS,
+            "trusted_cas": CA_CERTIFICATE,
             "runtimes": {"second": {"path": "/usr/sbin/runc"}},
         }
     ),

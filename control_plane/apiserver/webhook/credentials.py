@@ -14,6 +14,7 @@ import yaml
 from control_plane.api import go_base64, yaml_merges
 from control_plane.api.meta import Object
 from control_plane.lib.tls import chain as tls_chain
+from control_plane.lib.tls import trust
 
 
 class Credentials(msgspec.Struct, frozen=True):
@@ -67,7 +68,7 @@ def tls_context(
                 "unable to load root certificates: unable to parse bytes as PEM block"
             ) from error
     else:
-        context.set_default_verify_paths()
+        trust.load_system_cas(context)
     if credentials.certificate:
         _load_client_certificate(context, credentials)
     return context

@@ -10,6 +10,8 @@ SYSTEM_BUNDLES = (
     "/etc/ssl/ca-bundle.pem",
 )
 """Where operating systems keep their CAs."""
+ADDED_CAS = "/etc/kubeforge/trusted-cas/cas.pem"
+"""The inventory's `trusted_cas` on a cluster's machine."""
 
 
 def client_context(*, cafile: str | None = None, cadata: str | None = None) -> ssl.SSLContext:
@@ -22,10 +24,22 @@ def client_context(*, cafile: str | None = None, cadata: str | None = None) -> s
     """
     tls_context = ssl.create_default_context(cafile=cafile, cadata=cadata)  # noqa: TID251
     tls_context.verify_flags &= ~ssl.VERIFY_X509_STRICT
-    needs_bundle = not (cafile or cadata or _has_default_cas())
-    if needs_bundle and (bundle := next(filter(os.path.isfile, SYSTEM_BUNDLES), None)):
-        tls_context.load_verify_locations(bundle)
+    if not (cafile or cadata):
+        _load_further_cas(tls_context)
     return tls_context
+
+
+def load_system_cas(tls_context: ssl.SSLContext) -> None:
+    """Makes a context that was built elsewhere trust what `client_context` trusts by default."""
+    tls_context.set_default_verify_paths()
+    _load_further_cas(tls_context)
+
+
+def _load_further_cas(tls_context: ssl.SSLContext) -> None:
+    if not _has_default_cas() and (bundle := next(filter(os.path.isfile, SYSTEM_BUNDLES), None)):
+        tls_context.load_verify_locations(bundle)
+    if os.path.isfile(ADDED_CAS):
+        tls_context.load_verify_locations(ADDED_CAS)
 
 
 def _has_default_cas() -> bool:

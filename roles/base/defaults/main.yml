@@ -28,3 +28,4 @@ base_systems:
   ubuntu: ["22.04", "24.04", "26.04"]
 base_allow_untested_os: false
 base_apt_proxy: {}
+base_trusted_cas: ""

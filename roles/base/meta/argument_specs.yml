@@ -7,6 +7,10 @@ argument_specs:
         description: apt's proxy options, such as C(Acquire::http::Proxy), with their values.
         type: dict
         default: {}
+      base_trusted_cas:
+        description: CA certificates (PEM) that apt and KubeForge's services trust besides the system's.
+        type: str
+        default: ""
       base_packages:
         description: The packages to install on every machine.
         type: list

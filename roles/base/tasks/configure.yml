@@ -5,7 +5,7 @@
 
 - name: Configure the kernel and updates
   kubeforge.machine.files:
-    files: "{{ __base_files + (__base_apt_files if kubeforge_bundled.has_apt | default(true) else []) }}"
+    files: "{{ __base_files + (__base_apt_files if __base_has_apt else []) }}"
   vars:
     __base_files:
       - {template: modules.conf.j2, dest: /etc/modules-load.d/kubeforge.conf}

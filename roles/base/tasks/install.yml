@@ -1,7 +1,10 @@
 ---
 - name: Proxy
   ansible.builtin.import_tasks: proxy.yml
-  when: kubeforge_bundled.has_apt | default(true)
+  when: __base_has_apt
+
+- name: Trusted CAs
+  ansible.builtin.import_tasks: trusted_cas.yml
 
 - name: Install the base packages
   kubeforge.machine.packages:

@@ -20,6 +20,7 @@ __cloud_controller_manager_flags:
 __cloud_controller_manager_unit:
   is_sole: "{{ cloud_controller_manager_is_sole }}"
   description: Kubernetes cloud controller manager
+  calls_outside: true
   program: "{{ cloud_controller_manager_program }}"
   flags: "{{ __cloud_controller_manager_flags | combine(cloud_controller_manager_extra_flags) }}"
   user: cloud-controller-manager

@@ -13,6 +13,7 @@ containerd_cni_conf_dir: /etc/cni/net.d
 containerd_imports: [/etc/containerd/conf.d/*.toml]
 containerd_registry_config: /etc/containerd/certs.d
 containerd_proxy_environment: {}
+containerd_trusted_cas: ""
 containerd_own_version: ""
 containerd_release: {}
 containerd_runc_release: {}

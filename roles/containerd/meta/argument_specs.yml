@@ -3,6 +3,10 @@ argument_specs:
   main:
     short_description: containerd, the container runtime
     options:
+      containerd_trusted_cas:
+        description: The CA certificates that the base role has written. containerd trusts them, and restarts when they change.
+        type: str
+        default: ""
       containerd_proxy_environment:
         description: The values of C(HTTP_PROXY), C(HTTPS_PROXY) and C(NO_PROXY) for containerd.
         type: dict

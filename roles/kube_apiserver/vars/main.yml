@@ -69,6 +69,7 @@ __kube_apiserver_admission_plugins: >-
 __kube_apiserver_unit:
   is_sole: "{{ kube_apiserver_is_sole }}"
   description: Kubernetes API server
+  calls_outside: true
   program: "{{ kube_apiserver_upstream.program | default(kube_apiserver_program) }}"
   omitted_flags: "{{ kube_apiserver_upstream.omitted_flags | default([]) }}"
   flags: >-

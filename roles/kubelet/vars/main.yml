@@ -70,6 +70,7 @@ __kubelet_leave_runtime: >-
      | default(kubelet_container_runtime_endpoint) | to_json(ensure_ascii=false) | replace('%', '%%') | replace('$', '$$') }}
 __kubelet_unit:
   description: Kubernetes kubelet
+  calls_outside: true
   program: "{{ kubelet_upstream.program | default(kubelet_program) }}"
   omitted_flags: "{{ kubelet_upstream.omitted_flags | default([]) }}"
   flags: "{{ __kubelet_flags | combine(kubelet_extra_flags) }}"

@@ -15,6 +15,7 @@ __log_shipper_flags:
   v: "{{ log_shipper_log_verbosity }}"
 __log_shipper_unit:
   description: Kubernetes log shipper
+  calls_outside: true
   program: "{{ log_shipper_program }}"
   folder: "{{ __log_shipper_folder }}"
   flags: "{{ __log_shipper_flags | combine(log_shipper_extra_flags) }}"

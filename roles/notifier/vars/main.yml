@@ -1,6 +1,7 @@
 ---
 __notifier_unit:
   description: Notifications about failed backups and certificate renewals
+  calls_outside: true
   program: "{{ notifier_python }} -I -m control_plane.services.notifier"
   flags: {config: /etc/kubernetes/notifier.json}
   type: exec

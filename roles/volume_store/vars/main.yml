@@ -8,6 +8,7 @@ __volume_store_config:
   restic: "{{ volume_store_restic }}"
 __volume_store_unit:
   description: Storage of the nodes' volume backups
+  calls_outside: true
   program: "{{ volume_store_program }}"
   folder: "{{ volume_store_target if volume_store_target.startswith('/') else '' }}"
   flags: {v: "{{ volume_store_log_verbosity }}"}

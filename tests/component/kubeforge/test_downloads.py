@@ -81,5 +81,5 @@ def test_download_from_untrusted_server_is_rejected(
 ) -> None:
     monkeypatch.setenv("SSL_CERT_FILE", "/dev/null")
     monkeypatch.setenv("SSL_CERT_DIR", "/dev/null")
-    with pytest.raises(errors.ConfigError, match="certificate verify failed"):
+    with pytest.raises(errors.ConfigError, match=r"unknown CA; .* set trusted_cas"):
         _fetch(f"{url}/file", tmp_path)

@@ -165,6 +165,7 @@ _HA = {
     "logs.username": "shipper",
     "logs.password": "secret",
     "http_proxy.url": "http://proxy.example:3128",
+    "trusted_cas": CA,
     "registries": {
         "*": {"insecure": True},
         "quay.io": {"mirrors": ["https://mirror.example/v2/quay"], "ca": CA},

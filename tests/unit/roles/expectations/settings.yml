@@ -135,7 +135,7 @@ api.extra_sans:
   examples/cp1 ConfigMap:kubeforge-machines: data.api=..."api.example"...
 api.port:
   examples/w1 /etc/haproxy/haproxy.cfg: |
-    bind :::8443 v4v6
+    bind :::8443 v4v6 transparent
     server cp1 10.94.0.11:6443
   examples/w1 /etc/kubeforge/address_guard.json: port=8443
   examples/w1 firewall: tcp 8443 from machines pods anywhere
@@ -269,6 +269,12 @@ http_proxy.https_url http_proxy.username http_proxy.password:
 http_proxy.no_proxy:
   examples/w1 /etc/kubeforge/containerd-proxy.env: NO_PROXY=...,w1,10.94.0.12,...,mirror.example
   examples/w1 /etc/apt/apt.conf.d/99proxy-kubeforge: Acquire::https::Proxy::mirror.example "DIRECT";
+trusted_cas:
+  ha/cp2 /etc/kubeforge/trusted-cas/cas.pem: file 0644 root
+  ha/cp2 /etc/apt/apt.conf.d/99cas-kubeforge: Acquire::https::CaInfo "/var/lib/apt/kubeforge-cas.pem";
+  ha/cp2 containerd: Environment=SSL_CERT_DIR=/etc/kubeforge/trusted-cas:...
+  ha/cp2 kube-apiserver: Environment=SSL_CERT_DIR=/etc/kubeforge/trusted-cas:...
+  ha/cp2 log-shipper: Environment=SSL_CERT_DIR=/etc/kubeforge/trusted-cas:...
 metal_load_balancer.node_addresses:
   single/cp1 /etc/kubernetes/cloud.conf: nodeAddresses.gateways=true
   single/cp1 kube-network: still no --load-balancer-...

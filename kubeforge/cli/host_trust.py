@@ -1,0 +1,38 @@
+"""Makes this process and the programs that it starts trust `trusted_cas` besides the system's CAs."""
+
+import hashlib
+import os
+import ssl
+from pathlib import Path
+
+from control_plane.lib.tls import trust
+from kubeforge import paths
+from kubeforge.config import schema, trusted_cas
+from kubeforge.state import local as states
+
+_VARIABLES = ("SSL_CERT_FILE", "REQUESTS_CA_BUNDLE")
+"""They replace the system's CAs: the first for OpenSSL, Go and uv, the second for pip and cloud SDKs."""
+
+_replaced: dict[str, str] = {}
+"""The user's own values, while ours are set."""
+
+
+def apply(settings: schema.ClusterSettings) -> None:
+    """Set the variables, or restore the user's own once the setting is gone."""
+    for name in _VARIABLES:
+        if settings.trusted_cas:
+            own_file = _replaced.setdefault(name, os.environ.get(name, ""))
+            os.environ[name] = str(_write_bundle(own_file, trusted_cas.to_pem(settings.trusted_cas)))
+        elif _replaced.get(name):
+            os.environ[name] = _replaced.pop(name)
+        elif name in _replaced:
+            del os.environ[name], _replaced[name]
+
+
+def _write_bundle(own_file: str, added: str) -> Path:
+    candidates = (own_file, ssl.get_default_verify_paths().openssl_cafile, *trust.SYSTEM_BUNDLES)
+    base = next((Path(path).read_bytes() for path in candidates if os.path.isfile(path)), b"")
+    content = base + b"\n" + added.encode()
+    path = paths.cache_root() / "trusted-cas" / f"{hashlib.sha256(content).hexdigest()[:16]}.pem"
+    states.write_atomic(path, content)
+    return path
