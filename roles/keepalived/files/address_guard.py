@@ -101,15 +101,23 @@ class HaproxyCheck:
         self._stats_socket_path = path
         self._ready_at = time.monotonic()
         self.servers: list[tuple[str, int]] = []
+        self._names: list[str] = []
 
-    def problem(self) -> str:
-        time.sleep(0.25)
+    def _call(self, command: str) -> str:
         with socket.socket(socket.AF_UNIX) as admin:
             admin.settimeout(3)
             admin.connect(self._stats_socket_path)
-            admin.sendall(b"show stat -1 4 -1\n")
-            text = b"".join(iter(lambda: admin.recv(65536), b"")).decode()
-        rows = list(csv.DictReader(text.removeprefix("# ").splitlines()))
+            admin.sendall(f"{command}\n".encode())
+            return b"".join(iter(lambda: admin.recv(65536), b"")).decode()
+
+    def close_connections(self) -> None:
+        """Otherwise watches would stay silent until they time out, and each client's next request fail."""
+        self._call("; ".join(f"shutdown sessions server kube-apiserver/{name}" for name in self._names))
+
+    def problem(self) -> str:
+        time.sleep(0.25)
+        rows = list(csv.DictReader(self._call("show stat -1 4 -1").removeprefix("# ").splitlines()))
+        self._names = [row["svname"] for row in rows if row["pxname"] == "kube-apiserver"]
         if any(row["pxname"] == "readyz" and row["status"].startswith("UP") for row in rows):
             self._ready_at = time.monotonic()
         endpoints = (row["addr"].rpartition(":") for row in rows if row["pxname"] == "kube-apiserver")
@@ -316,6 +324,7 @@ class Guard:
         for sock in (self._link_layer_socket, *self._vrrp_sockets):
             sock.setblocking(False)
         self._reload_settings()
+        self._haproxy = HaproxyCheck(self._settings["haproxy"]) if "haproxy" in self._settings else None
 
     def run(self) -> None:
         """Run until keepalived closes the FIFO."""
@@ -328,7 +337,7 @@ class Guard:
             try:
                 self._reload_settings()
                 if has_changed:
-                    self._read_interfaces()
+                    self._follow_state_change()
                 self._receive_packets(time.monotonic())
                 self._reconcile_addresses(time.monotonic())
             except (OSError, subprocess.SubprocessError) as error:  # such as an interface that is down
@@ -356,6 +365,12 @@ class Guard:
         self._read_interfaces()
         self._config_mtime = mtime_ns
 
+    def _follow_state_change(self) -> None:
+        held = [address for address in self._virtual_ips.values() if address.is_held]
+        self._read_interfaces()
+        if self._haproxy and not all(address.is_held for address in held):
+            self._haproxy.close_connections()
+
     def _read_interfaces(self) -> None:
         links = json.loads(subprocess.check_output(["ip", "-json", "address", "show"], timeout=30))
         assigned_addresses = {
@@ -372,9 +387,9 @@ class Guard:
             address.is_held = (address.instance.interface, key) in assigned_addresses
 
     def _check_health(self) -> None:
-        check = HaproxyCheck(self._settings["haproxy"]) if "haproxy" in self._settings else self._echo_check
-        if isinstance(check, HaproxyCheck):
-            threading.Thread(target=self._check_holder, args=(check,), daemon=True).start()
+        check = self._haproxy or self._echo_check
+        if self._haproxy:
+            threading.Thread(target=self._check_holder, args=(self._haproxy,), daemon=True).start()
         failed_at, reported_problem = -math.inf, ""
         while True:
             try:

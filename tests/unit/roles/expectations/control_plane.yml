@@ -223,7 +223,7 @@ HAProxy sends clients to a ready API server:
     LimitNOFILE=8100
     ReadWritePaths=/run /var/lib/haproxy
   ha/cp2 packages(): service=haproxy
-  upstream/lb1 /etc/haproxy/haproxy.cfg: bind *:6443
+  upstream/lb1 /etc/haproxy/haproxy.cfg: bind *:6443 transparent
 keepalived holds the virtual IP where HAProxy runs:
   ha/cp2 /etc/keepalived/keepalived.conf: |
     state BACKUP
