@@ -8,7 +8,7 @@ import warnings
 __path__[:] = map(os.path.realpath, __path__)
 
 __version__ = "0.7.0"
-KUBERNETES_VERSION = "v1.37.0"
+KUBERNETES_VERSION = "v1.37.3"
 GIT_VERSION = f"{KUBERNETES_VERSION}+kubeforge.1"
 
 # `cryptography` warns whenever it reads the long common names that `api.certificate_names` allows.

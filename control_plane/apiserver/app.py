@@ -14,6 +14,7 @@ from functools import partial
 
 from prometheus_client import REGISTRY
 
+from control_plane import GIT_VERSION
 from control_plane.api import gated_fields, protobuf_native
 from control_plane.apiserver import readiness_checks, version
 from control_plane.apiserver.admission import chain as admission_chain
@@ -489,7 +490,7 @@ def validate(values: Values) -> None:
 def main(arguments: list[str] | None = None) -> int:
     """The entry point ``kube-apiserver``."""
     values = options.FLAG_SET.parse_or_exit(
-        sys.argv[1:] if arguments is None else arguments, version.GIT_VERSION, validate
+        sys.argv[1:] if arguments is None else arguments, GIT_VERSION, validate
     )
     logs.start(values)
     try:

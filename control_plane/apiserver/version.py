@@ -1,4 +1,4 @@
-"""The Kubernetes and KubeForge versions that the API server reports.
+"""The version that the API server reports.
 
 Source: k8s.io/apimachinery/pkg/version/types.go.
 """
@@ -6,10 +6,9 @@ Source: k8s.io/apimachinery/pkg/version/types.go.
 import platform
 from functools import cache
 
+from control_plane import GIT_VERSION
 from control_plane.api.meta import Object
 
-KUBERNETES = "v1.37.0"
-GIT_VERSION = f"{KUBERNETES}+kubeforge.1"
 _MACHINES = {"x86_64": "amd64", "aarch64": "arm64"}
 
 

@@ -8,6 +8,7 @@ from typing import Annotated, Any, Literal
 
 import msgspec
 
+from control_plane import KUBERNETES_VERSION
 from kubeforge.config import (
     api_endpoint,
     backups,
@@ -60,8 +61,9 @@ class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True):
     """The hypervisor and its VMs, for the provider libvirt."""
     cloud: clouds.CloudSettings = clouds.CloudSettings()
     """The machines and network in AWS, Google Cloud or Azure."""
-    kubernetes_version: str = "1.37.0"
-    """Only the default is supported."""
+    kubernetes_version: str = KUBERNETES_VERSION.removeprefix("v")
+    """Must be a 1.37 version. KubeForge's services always have the default's behavior; another patch
+    version selects only [kubectl](install.md#kubectl-and-crictl)."""
     datastore: Literal["etcd", "sqlite"] = "etcd"
     """`etcd`, or `sqlite`, which is embedded in the API server and supports one control-plane machine."""
     software: SoftwareSettings = SoftwareSettings()

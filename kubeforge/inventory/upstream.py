@@ -1,5 +1,6 @@
 """Resolves and validates the `upstream` setting against the inventory's machines."""
 
+from control_plane import KUBERNETES_VERSION
 from kubeforge.config import component_flags, decode, software, upstream
 from kubeforge.inventory import model
 
@@ -34,7 +35,7 @@ def api_server_version(inventory: model.Inventory) -> str:
     """Return the cluster's Kubernetes version, which is upstream's if any API server is."""
     settings = inventory.settings
     is_upstream = uses_upstream(inventory, "kube-apiserver")
-    return (settings.upstream.version if is_upstream else settings.kubernetes_version).removeprefix("v")
+    return (settings.upstream.version if is_upstream else KUBERNETES_VERSION).removeprefix("v")
 
 
 def kubeforge_only_flags(component: str) -> list[str]:

@@ -13,6 +13,7 @@ from string.templatelib import Template
 
 import msgspec
 
+from control_plane import KUBERNETES_VERSION
 from kubeforge import errors
 from kubeforge.config import software
 from kubeforge.inventory import model
@@ -32,9 +33,12 @@ def is_downloading_expected(settings: software.SoftwareSettings) -> bool:
 
 
 def release_of(program: str, inventory: model.Inventory, arch: str) -> software.Release:
-    """Return the release of kubectl or crictl that matches the cluster."""
+    """Return the release of kubectl or crictl that matches the cluster: by default, the newest pinned one."""
     settings = inventory.settings
-    major, minor, patch = software.parse_version(settings.upstream.version or settings.kubernetes_version)
+    version = settings.upstream.version or settings.kubernetes_version
+    if not settings.upstream.version and version == KUBERNETES_VERSION.removeprefix("v"):
+        version = max(software.PINS[program].releases, key=software.parse_version)
+    major, minor, patch = software.parse_version(version)
     return software.Release(program, f"{major}.{minor}.{0 if program == 'crictl' else patch}", arch)
 
 

@@ -259,7 +259,7 @@ def test_kubectl_explain_api_resources_and_cluster_info_work(kubectl: Kubectl) -
     assert "RollingUpdate" in kubectl("explain", "deployment.spec.strategy.type")
     assert "deployments" in kubectl("api-resources", "--api-group=apps")
     assert "apps/v1" in kubectl("api-versions").split()
-    assert "v1.37.0+kubeforge" in kubectl("version")
+    assert "v1.37.3+kubeforge" in kubectl("version")
     assert "Kubernetes control plane" in kubectl("cluster-info")
     assert "readyz check passed" in kubectl("get", "--raw", "/readyz?verbose")
 

@@ -2,7 +2,7 @@
 
 | variable | selects |
 | --- | --- |
-| ``UPSTREAM_BIN`` | the directory with upstream's binaries; see ``tests/support/releases.py`` |
+| ``PEER_BIN`` | the directory with upstream's binaries; see ``tests/support/releases.py`` |
 | ``PARITY_CHECKOUT`` | a commit or another checkout of KubeForge to test instead of this checkout |
 """
 
@@ -48,8 +48,7 @@ class Implementation:
 
 def upstream_implementation() -> Implementation:
     """Returns upstream's binaries, or fails with a hint. Only tier 3 tests may use them."""
-    releases.upstream_version()
-    return Implementation("upstream", releases.UPSTREAM.resolve())
+    return Implementation("upstream", releases.peer_directory())
 
 
 def our_implementation() -> Implementation:

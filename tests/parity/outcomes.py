@@ -28,7 +28,7 @@ def write_recording(path: Path, outcomes: Outcomes) -> None:
         f"{json.dumps(name)}:{json.dumps(outcome, sort_keys=True, separators=(',', ':'))}"
         for name, outcome in sorted(outcomes.items())
     )
-    version = json.dumps(releases.upstream_version())
+    version = json.dumps(releases.upstream_version(releases.peer_directory()))
     path.write_text(f'{{"version":{version},"outcomes":{{\n' + ",\n".join(lines) + "\n}}\n")
 
 

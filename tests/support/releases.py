@@ -5,6 +5,7 @@ named and laid out like the release files. Without it, tests download the pinned
 other versions, a file `versions.json` there has the setting `software.versions`.
 `UPSTREAM_BIN` names a directory with upstream's Kubernetes binaries, kubeadm and coredns.
 `UPSTREAM_OLDER_BIN` names one with the previous minor version.
+`PEER_BIN` names one with the five components in exactly the version that we report, for parity tests.
 """
 
 import contextlib
@@ -18,6 +19,7 @@ import subprocess
 import threading
 from pathlib import Path
 
+from control_plane import KUBERNETES_VERSION
 from kubeforge.config import software
 from kubeforge.software.bundle import cache
 
@@ -31,6 +33,13 @@ ARCH = software.ARCHITECTURES[platform.machine()]
 def upstream_version(directory=UPSTREAM):
     assert (directory / "kubelet").exists(), f"{directory} lacks upstream's binaries; run: make test-upstream"
     return subprocess.check_output([directory / "kubelet", "--version"], text=True).split()[-1].lstrip("v")
+
+
+def peer_directory():
+    directory = Path(os.environ.get("PEER_BIN") or Path(__file__).parents[2] / ".cache/peer/bin").resolve()
+    hint = f"set PEER_BIN to a directory with the server binaries of Kubernetes {KUBERNETES_VERSION}"
+    assert (directory / "kubelet").exists() and f"v{upstream_version(directory)}" == KUBERNETES_VERSION, hint
+    return directory
 
 
 def restic():

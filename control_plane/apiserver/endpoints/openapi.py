@@ -15,6 +15,7 @@ from typing import Any, Final
 
 import msgspec
 
+from control_plane import KUBERNETES_VERSION
 from control_plane.api import codec, meta, schema, scheme
 from control_plane.apiserver import descriptions, gzip_codec
 from control_plane.apiserver.endpoints import openapi_parts, openapi_paths, openapi_v2
@@ -27,8 +28,7 @@ V3_PROTOBUF: Final = "application/com.github.proto-openapi.spec.v3@v1.0+protobuf
 
 _NAME = re.compile(rb'([\w.-]{1,1024})"')
 _REFERENCE: Final = re.compile(r'\$ref":"([^"]+)"')
-_VERSION: Final = "v1.37.0"
-_INFO: Final = {"title": "Kubernetes", "version": _VERSION}
+_INFO: Final = {"title": "Kubernetes", "version": KUBERNETES_VERSION}
 _BEARER_SECURITY_SCHEME: Final = {
     "BearerToken": {
         "type": "apiKey",
@@ -260,7 +260,7 @@ def _v2_definitions(build: Callable[[], Mapping[str, meta.Object]]) -> meta.Obje
 @cache
 def _source_digest() -> bytes:
     sources = schema.DEFINITIONS_FILE.read_bytes() + schema.ENUMS_FILE.read_bytes()
-    return hashlib.sha512(_VERSION.encode() + sources).digest()
+    return hashlib.sha512(KUBERNETES_VERSION.encode() + sources).digest()
 
 
 def _referenced_names(content: Any, prefix: str) -> Iterable[str]:

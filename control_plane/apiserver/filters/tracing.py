@@ -18,8 +18,8 @@ lazy from opentelemetry.sdk.trace import TracerProvider
 lazy from opentelemetry.trace import Span
 lazy from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
+from control_plane import KUBERNETES_VERSION
 from control_plane.api import nulls
-from control_plane.apiserver import version
 from control_plane.apiserver.filters.exchange import Exchange
 from control_plane.apiserver.request import MASTERS_GROUP
 from control_plane.component_base import configfile, tracing
@@ -75,7 +75,7 @@ class Tracing:
 
     def __init__(self, provider: TracerProvider) -> None:
         self._tracer_provider = provider
-        self._tracer = provider.get_tracer("k8s.io/apiserver", version.KUBERNETES)
+        self._tracer = provider.get_tracer("k8s.io/apiserver", KUBERNETES_VERSION)
         self._propagator = TraceContextTextMapPropagator()
         self._trace_module = trace
 

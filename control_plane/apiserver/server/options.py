@@ -10,7 +10,7 @@ import sys
 
 import msgspec
 
-from control_plane.apiserver import version
+from control_plane import KUBERNETES_VERSION
 from control_plane.apiserver.server import serving_options
 from control_plane.apiserver.server.workers import default_worker_count
 from control_plane.component_base import capacity
@@ -64,7 +64,7 @@ def check(values: Values) -> Settings:
             _check_ip_flag(name, values.get_string(name))
     if values.get_string("endpoint-reconciler-type") not in ("lease", "none"):
         raise UsageError("--endpoint-reconciler-type must be lease or none")
-    release = ".".join(version.KUBERNETES.removeprefix("v").split(".")[:2])
+    release = ".".join(KUBERNETES_VERSION.removeprefix("v").split(".")[:2])
     for emulated_version in values.get_string_list("emulated-version"):
         if emulated_version.removeprefix("kube=").removeprefix("v") != release:
             raise UsageError(f"--emulated-version {emulated_version} is not supported by KubeForge")

@@ -13,10 +13,10 @@ from urllib.parse import quote, urlsplit
 
 import msgspec
 
+from control_plane import GIT_VERSION
 from control_plane.api import jsontext, limits
 from control_plane.api.errors import StatusError
 from control_plane.api.meta import Object
-from control_plane.apiserver import version
 from control_plane.apiserver.webhook import connection, credentials, error_messages
 from control_plane.apiserver.webhook.error_messages import CallFailed
 from control_plane.apiserver.webhook.resolver import ServiceResolver
@@ -28,7 +28,7 @@ DEFAULT_TIMEOUT = 30.0
 #: How often ``Retry-After`` is followed, as in upstream's client.
 _MAX_RETRIES = 10
 _CACHE_SIZE = 200
-_USER_AGENT = f"kube-apiserver/{version.GIT_VERSION} (linux)"
+_USER_AGENT = f"kube-apiserver/{GIT_VERSION} (linux)"
 
 
 class ServiceReference(msgspec.Struct, frozen=True):

@@ -7,6 +7,7 @@ import re
 from collections.abc import Sequence
 from typing import Any
 
+from control_plane import KUBERNETES_VERSION
 from kubeforge.inventory.importers import corefile, flags, kubelet
 from kubeforge.inventory.importers.result import (
     PROXY_MODES,
@@ -148,7 +149,7 @@ def _import_cluster_configuration(document: TrackedValue, result: Imported) -> N
         set_nested_value(result.settings, "kube_proxy", False)
     if document["dns.disabled"].read_boolean():
         set_nested_value(result.settings, "dns.provider", "external")
-    document["kubernetesVersion"].accept_if_one_of("v1.37.0", "1.37.0", "stable-1.37")
+    document["kubernetesVersion"].accept_if_one_of("stable-1.37", *_patch_versions())
     document["imageRepository"].accept_if_one_of("registry.k8s.io")
     document["certificatesDir"].accept_if_one_of("/etc/kubernetes/pki")
     document["etcd.local.dataDir"].accept_if_one_of("/var/lib/etcd")
@@ -205,3 +206,9 @@ def _mark_unset_fields_read(document: TrackedValue) -> None:
         if key not in _PROXY_POINTERS:
             entry.accept_if_one_of(0, "0", "0s")
             _mark_unset_fields_read(entry)
+
+
+def _patch_versions() -> list[str]:
+    """Return the releases whose fixes ours has, with and without their `v`."""
+    minor, _, patch = KUBERNETES_VERSION.removeprefix("v").rpartition(".")
+    return [f"{prefix}{minor}.{number}" for prefix in ("v", "") for number in range(int(patch) + 1)]

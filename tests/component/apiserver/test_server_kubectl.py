@@ -108,4 +108,4 @@ def test_kubectl_explain_api_resources_and_version_work(apiserver: RunningServer
         "statefulsets",
     }
     assert "networking.k8s.io/v1" in apiserver.kubectl("api-versions")
-    assert "v1.37.0+kubeforge" in apiserver.kubectl("version")
+    assert "v1.37.3+kubeforge" in apiserver.kubectl("version")

@@ -230,7 +230,7 @@ def test_impersonation_is_allowed_to_admins_only(apiserver: RunningServer, names
 def test_responses_have_audit_id_and_requests_are_counted_in_metrics(admin: Client) -> None:
     response = admin.get("/version")
     assert re.fullmatch(r"[0-9a-f-]{36}", response.headers["Audit-Id"])
-    assert response.json["gitVersion"].startswith("v1.37.0+kubeforge.")
+    assert response.json["gitVersion"].startswith("v1.37.3+kubeforge.")
     with_audit_id = admin.get("/version", **{"Audit-ID": "mine"})
     assert with_audit_id.headers["Audit-Id"] == "mine"
     metrics = admin.get("/metrics").body.decode()

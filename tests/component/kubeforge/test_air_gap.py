@@ -296,7 +296,7 @@ def test_etcd_releases_on_the_way_are_saved_on_request(site):
 def test_kustomization_uses_the_saved_kubectl_and_no_remote_base(site):
     site.add_program("kubectl", "kubectl-1.37")
     kubectl = shutil.copy(shutil.which("kubectl"), site.directory / "mirror/kubectl")
-    site.settings["software"]["checksums"]["kubectl-1.37.0-amd64"] = cache.file_digest(kubectl)
+    site.settings["software"]["checksums"]["kubectl-1.37.4-amd64"] = cache.file_digest(kubectl)
     for name, resource in (("shop", "../base"), ("base", "pod.yaml")):
         (site.directory / name).mkdir()
         (site.directory / name / "kustomization.yaml").write_text(f"resources: [{resource}]")

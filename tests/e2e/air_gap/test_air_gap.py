@@ -96,7 +96,7 @@ class Internet:
         for file in builds.iterdir():
             (self.files / file.name).symlink_to(file)
         for program, stand_in in (("kubectl", kubectl_path()), ("crictl", "/bin/true")):
-            release = software.Release(program, "1.37.0", releases.ARCH)
+            release = software.Release(program, [*software.PINS[program].releases][-1], releases.ARCH)
             if not (file := self.files / release.url.rpartition("/")[2]).exists():
                 shutil.copy(stand_in, file)
             self.software["checksums"][release.checksum_key] = cache.file_digest(file)

@@ -7,6 +7,7 @@ import hashlib
 from collections.abc import Mapping, Sequence
 from typing import Any, Final, cast
 
+from control_plane import KUBERNETES_VERSION
 from control_plane.api import meta, v1
 from control_plane.node.kubelet import machine as machines
 from control_plane.node.kubelet.node.node_capacity import (
@@ -17,7 +18,7 @@ from control_plane.node.kubelet.node.node_status_input import Image as Image
 from control_plane.node.kubelet.node.node_status_input import NodeStatusInput as NodeStatusInput
 lazy from control_plane.node.kubelet.cri.proto import api_pb2 as cri  # `kubeforge-dev` has no protobuf.
 
-VERSION: Final = "v1.37.0"
+VERSION: Final = KUBERNETES_VERSION
 #: Features that the oldest kubelet within the version skew may lack (KEP-5328).
 DECLARED_FEATURES: Final = (
     "InPlacePodLevelResourcesVerticalScaling",

@@ -34,8 +34,8 @@ class Site:
         with tarfile.open(self.mirror / CRICTL, "w:gz", dereference=True) as archive:
             archive.add("/bin/echo", "crictl")
         checksums = {
-            f"{program}-1.37.0-{releases.ARCH}": cache.file_digest(self.mirror / name)
-            for program, name in (("kubectl", "kubectl"), ("crictl", CRICTL))
+            f"{release}-{releases.ARCH}": cache.file_digest(self.mirror / name)
+            for release, name in (("kubectl-1.37.4", "kubectl"), ("crictl-1.37.0", CRICTL))
         }
         self.settings = {"software": {"mirror": "mirror", "checksums": checksums}}
         self.host = {"ansible_host": "127.0.0.1", "ansible_port": port, "ansible_password": "secret"}
