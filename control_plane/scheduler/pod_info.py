@@ -4,7 +4,7 @@ Source: k8s.io/kubernetes/pkg/scheduler/framework/types.go (PodInfo).
 """
 
 from collections.abc import Iterable, Mapping
-from typing import Any, Final, Literal, cast
+from typing import Any, Final, cast
 
 import msgspec
 
@@ -18,12 +18,13 @@ from control_plane.api.meta import (
     namespace_of,
     uid_of,
 )
+from control_plane.api.resize_states import resize_states
 from control_plane.api.selectors import LabelSelector, from_label_selector
 from control_plane.scheduler.requests import (
+    RESIZE_STATES,
     Resources,
     nonzero_pod_level_requests,
     nonzero_requests,
-    parse_amount,
     pod_requests,
 )
 
@@ -125,8 +126,6 @@ class PodInfo(msgspec.Struct, eq=False):
     disks: tuple[tuple[str, bool], ...] = ()
     #: ``status.startTime``, or a text that sorts after every timestamp. Preemption reads it for many pods.
     started: str = ""
-    #: How many of ``images`` belong to image volumes rather than containers.
-    image_volumes: int = 0
     #: Replaces ``nonzero_cpu`` and ``nonzero_memory`` in a node's totals, if there are pod-level requests.
     nonzero_on_node: Resources | None = None
 
@@ -168,9 +167,7 @@ _SPEC_FIELDS = (
     "tolerations",
     "topologySpreadConstraints",
 )
-_CONTAINER_LISTS: tuple[
-    tuple[Literal["containers", "initContainers"], Literal["containerStatuses", "initContainerStatuses"]], ...
-] = (("containers", "containerStatuses"), ("initContainers", "initContainerStatuses"))
+_CONTAINER_LISTS: Final = ("containers", "initContainers")
 _VOLUME_TYPES = frozenset(
     (
         "persistentVolumeClaim",
@@ -189,18 +186,11 @@ def slim_pod(pod: v1.Pod) -> v1.Pod:
     """Keeps only the fields that the scheduler reads, about a tenth, because it caches every pod."""
     meta, spec, status = pod.get("metadata") or {}, pod.get("spec") or {}, pod.get("status") or {}
     slim_spec: v1.PodSpec = _pick_keys(spec, _SPEC_FIELDS)
-    for key, statuses in _CONTAINER_LISTS:
+    for key in _CONTAINER_LISTS:
         if spec.get(key):
             slim_spec[key] = [_slim_container(item) for item in spec[key]]
-            if status.get(statuses):
-                _apply_resize_requests(slim_spec[key], spec[key], status, status[statuses])
-    if (resources := spec.get("resources")) and (requests := _resize_requests(resources, status, status)):
-        # The status also has the totals of resources that only containers request.
-        pod_level = resources.get("requests") or {}
-        slim_spec["resources"] = {
-            **resources,
-            "requests": {name: requests.get(name, "0") for name in pod_level},
-        }
+    if states := resize_states(pod, "requests"):
+        cast(Object, slim_spec)[RESIZE_STATES] = states
     volumes = [item for item in spec.get("volumes") or () if _VOLUME_TYPES & item.keys()]
     if volumes:
         slim_spec["volumes"] = volumes
@@ -233,56 +223,6 @@ def is_preempted(info: PodInfo) -> bool:
     return info.deleting and condition.get("status") == "True" and condition.get("reason") == _PREEMPTED
 
 
-def _apply_resize_requests(
-    slim_containers: list[v1.Container],
-    containers: list[v1.Container],
-    status: v1.PodStatus,
-    statuses: list[v1.ContainerStatus],
-) -> None:
-    """Replaces the requests of the containers that are being resized."""
-    by_name = {item["name"]: item for item in statuses}
-    for index, container in enumerate(containers):
-        resources = container.get("resources") or {}
-        if requests := _resize_requests(resources, by_name.get(container["name"]) or {}, status):
-            slim_containers[index] = {
-                **slim_containers[index],
-                "resources": {**resources, "requests": requests},
-            }
-
-
-def _resize_requests(
-    resources: v1.ResourceRequirements,
-    reported_status: v1.ContainerStatus | v1.PodStatus,
-    status: v1.PodStatus,
-) -> Object | None:
-    """Returns the maximum of the desired, allocated and actual requests, or None if they are the same.
-
-    The desired requests are ignored if the resize is infeasible.
-
-    Source: k8s.io/component-helpers/resource/helpers.go (PodRequests, UseStatusResources).
-    """
-    desired_requests = resources.get("requests") or {}
-    status_requests = (
-        reported_status.get("allocatedResources"),
-        (reported_status.get("resources") or {}).get("requests"),
-    )
-    if all(not requests or requests == desired_requests for requests in status_requests):
-        return None
-    maximum: Object = {} if _is_resize_infeasible(status) else dict(desired_requests)
-    for requests in status_requests:
-        for name, text in (requests or {}).items():
-            if name not in maximum or parse_amount(name, text) > parse_amount(name, maximum[name]):
-                maximum[name] = text
-    return maximum
-
-
-def _is_resize_infeasible(status: v1.PodStatus) -> bool:
-    return any(
-        item.get("type") == "PodResizePending" and item.get("reason") == "Infeasible"
-        for item in status.get("conditions") or ()
-    )
-
-
 def _pick_keys[ObjectT: Mapping[str, Any] = Object](obj: ObjectT, keys: Iterable[str]) -> ObjectT:
     return cast(ObjectT, {key: obj[key] for key in keys if key in obj})
 
@@ -306,7 +246,7 @@ def parse(pod: v1.Pod) -> PodInfo:
     static_key = msgspec.json.encode(
         [selector, node_affinity, tolerations, spec.get("nodeName") or ""], order="sorted"
     )
-    signature = msgspec.json.encode([requests, assumed_requests, images, len(volume_images)], order="sorted")
+    signature = msgspec.json.encode([requests, assumed_requests, images], order="sorted")
     return PodInfo(
         uid=uid_of(pod),
         namespace=namespace,
@@ -357,7 +297,6 @@ def parse(pod: v1.Pod) -> PodInfo:
         pod=pod,
         group=str((spec.get("schedulingGroup") or {}).get("podGroupName") or ""),
         disks=tuple(_inline_disks(volumes)),
-        image_volumes=len(volume_images),
         nonzero_on_node=nonzero_pod_level_requests(spec, requests)
         if (spec.get("resources") or {}).get("requests")
         else None,

@@ -4,9 +4,10 @@ Source: k8s.io/component-helpers/resource (PodRequests, PodLimits), pkg/schedule
 """
 
 from collections.abc import Callable, Mapping
-from typing import Literal
+from typing import Literal, cast
 
 from control_plane.api import quantity, v1
+from control_plane.api.meta import Object
 
 #: Requests assumed for scoring when a container states none.
 DEFAULT_MILLI_CPU = 100
@@ -14,6 +15,8 @@ DEFAULT_MEMORY = 200 * 1024 * 1024
 
 #: Larger amounts count as this much, 4 PiB, so that the sums in the node table fit in 64 bits.
 MAX_AMOUNT = 1 << 52
+#: The key under which a cached pod's spec holds its ``resize_states``.
+RESIZE_STATES = "resizeStates"
 
 type Resources = dict[str, int]
 
@@ -51,7 +54,10 @@ def pod_requests(
     spec: v1.PodSpec, container_requests: Callable[[v1.Container], Resources] = _container_requests
 ) -> Resources:
     """Returns the larger of the running containers' and the init phase's requests, plus overhead."""
-    total = _aggregate_resources(spec, container_requests, "requests")
+    first_state, *other_states = cast(Object, spec).get(RESIZE_STATES) or (spec,)
+    total = _aggregate_resources(first_state, container_requests, "requests")
+    for state in other_states:
+        _max_resources(total, _aggregate_resources(state, container_requests, "requests"))
     _add_resources(total, _parse_amounts(spec.get("overhead")))
     return _cap_amounts(total)
 

@@ -1,6 +1,6 @@
 """Exports pod requests and limits at /metrics/resources.
 
-During a resize, a container reports the requests that the scheduler accounts for.
+During a resize, a pod reports the requests that the scheduler accounts for.
 
 Source: k8s.io/kubernetes/pkg/scheduler/metrics/resources.
 """

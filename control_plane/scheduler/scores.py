@@ -47,7 +47,7 @@ def score_image_locality(view: View, info: PodInfo, feasible: Mask) -> Ints | in
         spread_ratio = len(sizes_by_row) / nodes
         for row, value in sizes_by_row.items():
             size[row] += value * spread_ratio
-    low_bytes, high_bytes = _MIN_IMAGE_BYTES, _MAX_IMAGE_BYTES * max(len(info.images) - info.image_volumes, 1)
+    low_bytes, high_bytes = _MIN_IMAGE_BYTES, _MAX_IMAGE_BYTES * max(len(info.images), 1)
     return (MAX_SCORE * (np.clip(size, low_bytes, high_bytes) - low_bytes) / (high_bytes - low_bytes)).astype(
         np.int64
     )

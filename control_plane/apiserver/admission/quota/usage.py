@@ -10,8 +10,9 @@ from collections.abc import Iterable, Mapping
 from datetime import datetime
 from typing import Final
 
-from control_plane.api import meta, quantity, resource_claims, scheme
+from control_plane.api import quantity, resource_claims, scheme
 from control_plane.api.meta import Object, parse_time
+from control_plane.api.resize_states import Field, resize_states
 from control_plane.apiserver.admission.quota import device_claims
 from control_plane.apiserver.storage.interface import Store
 
@@ -100,56 +101,24 @@ def is_pod_finished(pod: Object, now: datetime | None = None) -> bool:
 
 def _pod_usage(pod: Object) -> Usage:
     result: Usage = {"pods": "1"}
-    spec = _spec_with_allocations(pod)
-    overhead = spec.get("overhead") or {}
-    for name, amount in pod_resources(spec, "requests", overhead).items():
+    for name, amount in _held_resources(pod, "requests").items():
         if name in _COMPUTE or name.startswith("hugepages-"):
             result[name] = result[f"requests.{name}"] = amount
         elif resource_claims.is_dra_resource_name(name):
             result[f"requests.{name}"] = amount
-    for name, amount in pod_resources(spec, "limits", overhead).items():
+    for name, amount in _held_resources(pod, "limits").items():
         if name in _COMPUTE:
             result[f"limits.{name}"] = amount
     return result
 
 
-def _spec_with_allocations(pod: Object) -> Object:
-    """Returns the pod's spec with the resources that its containers still hold during a resize.
-
-    Source: k8s.io/component-helpers/resource/helpers.go (UseStatusResources).
-    """
-    spec, status = pod.get("spec") or {}, pod.get("status") or {}
-    states = {
-        state.get("name"): state
-        for field in ("containerStatuses", "initContainerStatuses")
-        for state in status.get(field) or ()
-        if state.get("resources") is not None
-    }
-    if not states:
-        return spec
-    is_infeasible = (meta.get_condition(pod, "PodResizePending") or {}).get("reason") == "Infeasible"
-
-    def with_allocation(container: Object) -> Object:
-        state = states.get(container.get("name"))
-        if state is None:
-            return container
-        # The kubelet will never apply an infeasible resize.
-        desired_resources = {} if is_infeasible else container.get("resources") or {}
-        requests, limits = (
-            _max_usage(desired_resources.get(field) or {}, state["resources"].get(field) or {})
-            for field in ("requests", "limits")
-        )
-        requests = _max_usage(requests, state.get("allocatedResources") or {})
-        return {**container, "resources": {"requests": requests, "limits": limits}}
-
-    return {
-        **spec,
-        "containers": [with_allocation(container) for container in spec.get("containers") or ()],
-        "initContainers": [
-            with_allocation(container) if container.get("restartPolicy") == "Always" else container
-            for container in spec.get("initContainers") or ()
-        ],
-    }
+def _held_resources(pod: Object, field: Field) -> Usage:
+    """Returns the pod's requests or limits, including what it still holds during a resize."""
+    spec = pod.get("spec") or {}
+    held: Usage = {}
+    for state in resize_states(pod, field) or (spec,):
+        held = _max_usage(held, pod_resources(state, field, spec.get("overhead") or {}))
+    return held
 
 
 def pod_resources(spec: Object, field: str, overhead: Mapping[str, str]) -> Usage:

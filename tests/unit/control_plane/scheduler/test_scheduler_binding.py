@@ -167,3 +167,15 @@ async def test_scheduler_stops_while_a_pod_waits_for_its_volume_and_others_preem
         stopping = asyncio.create_task(stack.aclose())
         await cluster.scheduled_node("waiting")
         assert stopping.done()
+
+
+@pytest.mark.parametrize(("desired", "millicores"), [("13", 4000), ("14", 5000), ("11", 4000)])
+def test_pod_being_resized_counts_its_larger_total(desired: str, millicores: int) -> None:
+    containers = [
+        {"name": name, "resources": {"requests": {"cpu": cpu}}}
+        for name, cpu in zip("ab", desired, strict=True)
+    ]
+    statuses = [{"name": name, "allocatedResources": {"cpu": cpu}} for name, cpu in ("a3", "b1")]
+    pod = {"metadata": {}, "spec": {"containers": containers}, "status": {"containerStatuses": statuses}}
+    info = parse(slim_pod(pod))
+    assert (info.requests["cpu"], info.nonzero_cpu) == (millicores, millicores)

@@ -46,11 +46,13 @@ def test_empty_preferred_node_affinity_term_is_ignored():
     assert not two_node_view().static_masks(info).prefer_affinity.any()
 
 
-def test_image_volumes_count_for_image_locality():
+def test_image_volumes_count_like_containers_for_image_locality():
     view = two_node_view()
+    containers = [{"name": "c"}, {"name": "model", "image": "only-on-b:1"}]
+    expected = scores.score_image_locality(view, pod("p", containers=containers), view.table.live_rows_mask)
     info = pod("p", volumes=[{"name": "model", "image": {"reference": "only-on-b:1"}}])
     score = scores.score_image_locality(view, info, view.table.live_rows_mask)
-    assert [score[view.table.row_by_node_name[name]] for name in "ab"] == [0, 100]
+    assert score.any() and list(score) == list(expected)
 
 
 @pytest.mark.parametrize(

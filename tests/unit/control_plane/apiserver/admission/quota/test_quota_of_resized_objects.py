@@ -96,3 +96,18 @@ async def test_quota_does_not_require_container_limits_with_pod_level_resources(
     spec = {"resources": {"requests": {"cpu": "1"}}, "containers": [{"name": "app"}]}
     await server.send("CREATE", "pods", {"metadata": {"name": "web"}, "spec": spec})
     assert _quota_used(server, "memory") == {"limits.memory": "0", "requests.cpu": "1"}
+
+
+def test_quota_usage_stays_the_same_while_cpu_moves_between_containers() -> None:
+    pod, other = _pod("1", "3"), _pod("3", "1")
+    pod["spec"]["containers"].append(other["spec"]["containers"][0] | {"name": "helper"})
+    pod["status"]["containerStatuses"].append(other["status"]["containerStatuses"][0] | {"name": "helper"})
+    used = usage.object_usage("", "pods", pod)
+    assert (used["requests.cpu"], used["limits.cpu"]) == ("4", "4")
+
+
+def test_quota_usage_includes_init_container_that_is_being_resized_down() -> None:
+    pod = _pod("1", "3")
+    pod["spec"] = {"initContainers": pod["spec"]["containers"], "containers": [{"name": "main"}]}
+    pod["status"] = {"initContainerStatuses": pod["status"]["containerStatuses"]}
+    assert usage.object_usage("", "pods", pod)["requests.cpu"] == "3"
