@@ -20,7 +20,7 @@ from collections.abc import Awaitable, Callable
 
 import msgspec
 
-from control_plane.api.errors import StatusError, is_not_found
+from control_plane.api.errors import StatusError, is_conflict, is_not_found
 from control_plane.api.meta import Object, format_micro_time
 from control_plane.api.resources import LEASES
 from control_plane.client import metrics
@@ -236,6 +236,15 @@ class LeaderElector:
                         return
 
     async def _clear_holder(self) -> None:
+        try:
+            await self._read_and_clear_holder()
+        except StatusError as error:
+            if not is_conflict(error):
+                raise
+            # A cancelled renewal can still be applied after the read.
+            await self._read_and_clear_holder()
+
+    async def _read_and_clear_holder(self) -> None:
         """Reads the Lease again, because the last renewal may have failed or been cancelled."""
         lease = await self._client.get(LEASES, self._config.name, self._config.namespace)
         current_spec = lease.get("spec") or {}

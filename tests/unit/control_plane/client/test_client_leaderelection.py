@@ -268,3 +268,16 @@ async def test_stopping_leader_leaves_the_lease_of_its_successor_alone(server, c
     server.store(LEASES, {**lease, "spec": {**lease["spec"], "holderIdentity": "b"}})
     await sole.stop()
     assert lease_holder(server) == "b"
+
+
+async def test_lease_is_released_although_a_cancelled_renewal_lands_in_between(server, clock):
+    leader, late_renewals = Candidate(server, clock, "a"), [True]
+    await clock.advance(1)
+
+    def renew_before_update(call: str) -> None:
+        if call == "update" and late_renewals and late_renewals.pop():
+            server.store(LEASES, server.objects["leases", "kube-system", "kcm"])
+
+    server.fail = renew_before_update
+    await leader.stop()
+    assert lease_holder(server) == ""
