@@ -200,18 +200,20 @@ class Binder:
         info, node = item.info, decision.node
         if self.nominations.remove_nomination(info.uid) and info.nominated_node != node:
             self.queue.requeue_unschedulable_pods()  # The capacity on its nominated node is free again.
+        step = "binding rejected"
         try:
             if decision.plan or decision.devices or self._permit_plugins.get(info.scheduler_name):
                 await self._wait_for_pre_bind(info, decision)
             async with release_if_slow(self.bind_semaphore, self._clock):
                 if not (self._extenders and await self._extenders.bind(info, node)):
+                    step = 'running Bind plugin "DefaultBinder"'
                     with ExtensionPoint("Bind", info.scheduler_name):
                         await self.pod_writer.bind_pod(info, node)
         except _BINDING_ERRORS as error:
             if decision.devices is not None:
                 async with release_if_slow(self.bind_semaphore, self._clock):
                     await self._device_binder.unreserve(decision.devices, info)
-            await self._handle_binding_failure(item, node, error)
+            await self._handle_binding_failure(item, node, step, error)
             return
         finally:
             self.bind_semaphore.release()
@@ -231,7 +233,7 @@ class Binder:
             # Other pods may have been rejected because of the capacity that was just freed.
             self.queue.requeue_unschedulable_pods()
 
-    async def _handle_binding_failure(self, item: QueuedPod, node: str, error: Exception) -> None:
+    async def _handle_binding_failure(self, item: QueuedPod, node: str, step: str, error: Exception) -> None:
         """Retries the pod, even after a 404: that may be about its PV, and the watch removes deleted pods."""
         info = item.info
         self._forget_assumed_pod(info.uid)
@@ -240,18 +242,20 @@ class Binder:
         log.warning("pod %s/%s could not be bound to %s: %s", info.namespace, info.name, node, error)
         _record_attempt(item, "error")
         self._decider.clear_nomination(info)
-        self.queue.requeue(item, frozenset(), self.queue.cluster_event_count)
         plugin = _PRE_BIND_PLUGINS.get(type(error))
-        message = f'running PreBind plugin "{plugin}": {error}' if plugin else f"binding rejected: {error}"
+        message = f'running PreBind plugin "{plugin}": {error}' if plugin else f"{step}: {error}"
         self.pod_writer.record_event(info, "Warning", "FailedScheduling", message)
-        if isinstance(error, StatusError) and is_conflict(error):
-            return  # Another scheduler may have bound the pod, whose condition is then true.
         reason = UNSCHEDULABLE if isinstance(error, NotPermitted) else SCHEDULER_ERROR
         try:
-            async with release_if_slow(self.bind_semaphore, self._clock):
-                await self.pod_writer.report_unschedulable(info, reason, message)
+            # After a conflict, another scheduler may have bound the pod, whose condition is then true.
+            if not (isinstance(error, StatusError) and is_conflict(error)):
+                async with release_if_slow(self.bind_semaphore, self._clock):
+                    await self.pod_writer.report_unschedulable(info, reason, message)
         except (StatusError, Unavailable) as failure:
             log.warning("pod %s/%s: %s", info.namespace, info.name, failure)
+        finally:
+            # Only now, or a slow write could mark the pod as unscheduled after its next binding.
+            self.queue.requeue(item, frozenset(), self.queue.cluster_event_count)
 
     async def handle_unschedulable(
         self, item: QueuedPod, decision: Decision, moves: int, evicted: Awaitable[bool] | None = None

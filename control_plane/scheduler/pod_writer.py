@@ -1,22 +1,25 @@
 """The scheduler's API writes: bindings, conditions, nominations, evictions and Events.
 
 Source: k8s.io/kubernetes/pkg/scheduler/schedule_one.go (handleSchedulingFailure), framework/preemption
-(executor.go).
+(executor.go), util/utils.go.
 """
 
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Any
 
 from control_plane.api import v1
 from control_plane.api.errors import StatusError, is_conflict, is_not_found
 from control_plane.api.meta import Object, format_time, get_condition, name_of, namespace_of, uid_of
-from control_plane.api.resources import POD_GROUPS, PODS
+from control_plane.api.resources import POD_GROUPS, PODS, GroupVersionResource
 from control_plane.client.events import EventRecorder
-from control_plane.client.rest import STRATEGIC, Client
+from control_plane.client.rest import STRATEGIC, Client, Unavailable
 from control_plane.lib.clock import Clock
 from control_plane.scheduler.pod_info import PodInfo, nominated_node_of
 
 UNSCHEDULABLE = "Unschedulable"
 SCHEDULER_ERROR = "SchedulerError"
+#: The seconds to wait before each retry of a write that failed with a transient error.
+_RETRY_DELAYS = (0.01, 0.05, 0.25)
 
 
 class PodWriter:
@@ -50,7 +53,32 @@ class PodWriter:
             "metadata": {"name": info.name, "namespace": info.namespace, "uid": info.uid},
             "target": {"apiVersion": "v1", "kind": "Node", "name": node},
         }
-        await self._client.create(PODS, binding, info.namespace, name=info.name, subresource="binding")
+        await self._send_with_retries(
+            lambda: self._client.create(PODS, binding, info.namespace, name=info.name, subresource="binding")
+        )
+
+    async def _send_with_retries(self, send: Callable[[], Awaitable[object]]) -> None:
+        """Retries a write briefly, so that a hiccup of the API server does not fail the attempt."""
+        for delay in _RETRY_DELAYS:
+            try:
+                await send()
+                return
+            except (StatusError, Unavailable) as error:
+                if not _is_transient(error):
+                    raise
+            await self._clock.sleep(delay)
+        await send()
+
+    async def _send_status_patch(
+        self, resource: GroupVersionResource, obj: Mapping[str, Any], status: Object
+    ) -> None:
+        # The UID prevents patching an object that was recreated with the same name.
+        patch = {"metadata": {"uid": uid_of(obj)}, "status": status}
+        await self._send_with_retries(
+            lambda: self._client.patch(
+                resource, name_of(obj), patch, namespace_of(obj), patch_type=STRATEGIC, subresource="status"
+            )
+        )
 
     async def evict_victim(self, victim: PodInfo, preemptor: PodInfo, node: str, group_uid: str = "") -> None:
         """Marks a victim as preempted and deletes it. A pod that no longer exists is ignored.
@@ -68,11 +96,8 @@ class PodWriter:
             "message": f"{preemptor.scheduler_name}: preempting to accommodate a higher priority {subject}",
             "lastTransitionTime": format_time(self._clock.now()),
         }
-        patch = {"metadata": {"uid": victim.uid}, "status": {"conditions": [condition]}}
         try:
-            await self._client.patch(
-                PODS, victim.name, patch, victim.namespace, patch_type=STRATEGIC, subresource="status"
-            )
+            await self._send_status_patch(PODS, victim.pod, {"conditions": [condition]})
             await self._client.delete(PODS, victim.name, victim.namespace, uid=victim.uid)
         except StatusError as error:
             if not _is_deleted_or_replaced(error):
@@ -111,46 +136,38 @@ class PodWriter:
                     "observedGeneration": (info.pod.get("metadata") or {}).get("generation"),
                 }
             ]
-        await self._patch_status(info, {**status, **_nomination_patch(info)})
+        await self._patch_status(PODS, info.pod, {**status, **_nomination_patch(info)})
 
     async def write_group_condition(self, group: Object, condition: Object) -> None:
         """Writes the outcome of a scheduling attempt to the PodGroup's status.
 
         Raises: StatusError, Unavailable.
         """
-        patch = {"metadata": {"uid": uid_of(group)}, "status": {"conditions": [condition]}}
-        try:
-            await self._client.patch(
-                POD_GROUPS,
-                name_of(group),
-                patch,
-                namespace_of(group),
-                patch_type=STRATEGIC,
-                subresource="status",
-            )
-        except StatusError as error:
-            if not _is_deleted_or_replaced(error):
-                raise
+        await self._patch_status(POD_GROUPS, group, {"conditions": [condition]})
 
     async def write_nominated_node(self, info: PodInfo) -> None:
         """Writes only the pod's nominated node.
 
         Raises: StatusError, Unavailable.
         """
-        await self._patch_status(info, _nomination_patch(info))
+        await self._patch_status(PODS, info.pod, _nomination_patch(info))
 
-    async def _patch_status(self, info: PodInfo, status: Object) -> None:
+    async def _patch_status(
+        self, resource: GroupVersionResource, obj: Mapping[str, Any], status: Object
+    ) -> None:
         if not status:
             return
-        # The UID prevents patching a pod that was recreated with the same name.
-        patch = {"metadata": {"uid": info.uid}, "status": status}
         try:
-            await self._client.patch(
-                PODS, info.name, patch, info.namespace, patch_type=STRATEGIC, subresource="status"
-            )
+            await self._send_status_patch(resource, obj, status)
         except StatusError as error:
             if not _is_deleted_or_replaced(error):
                 raise
+
+
+def _is_transient(error: StatusError | Unavailable) -> bool:
+    if isinstance(error, StatusError):
+        return error.code in (500, 503)
+    return isinstance(error.__cause__, ConnectionRefusedError)
 
 
 def _is_deleted_or_replaced(error: StatusError) -> bool:

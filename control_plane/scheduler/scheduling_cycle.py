@@ -311,7 +311,11 @@ class Decider:
         VICTIMS.observe(len(best_candidate.victims))
         if self._nominations.put(info, best_candidate.node):
             self._on_capacity_freed()
-        return msgspec.structs.replace(decision, preempted=best_candidate)
+        message = (
+            f"{decision.message} preemption: found a potential placement for pod on node "
+            f"{best_candidate.node}, preempting {len(best_candidate.victims)} victims"
+        )
+        return msgspec.structs.replace(decision, message=message, preempted=best_candidate)
 
     # --- extenders
 

@@ -28,10 +28,12 @@ async def test_failed_binding_frees_capacity_for_waiting_pods() -> None:
     cluster.fail = fail_first_calls("bind first", 100)
     async with running_scheduler(cluster):
         cluster.pod("first", priority=1)
+        await cluster.clock.advance(0.5)
         assert await cluster.scheduled_node("first") == NOWHERE
-        assert cluster.scheduled_condition("first")["reason"] == "SchedulerError"
+        condition = cluster.scheduled_condition("first")
+        assert condition["reason"] == "SchedulerError"
+        assert condition["message"] == 'running Bind plugin "DefaultBinder": etcd has no leader'
         cluster.pod("second")
-        await cluster.clock.advance(1)
         assert await cluster.scheduled_node("second") == "n1"
 
 
@@ -231,3 +233,51 @@ async def test_failed_condition_write_does_not_block_scheduling(error: Exception
         cluster.node("n2")
         await cluster.clock.advance(5)
         assert await cluster.scheduled_node("large") == "n2"
+
+
+def refused_connection() -> Unavailable:
+    error = Unavailable("connection refused")
+    error.__cause__ = ConnectionRefusedError()
+    return error
+
+
+@pytest.mark.parametrize(
+    ("error", "reasons"),
+    [
+        (StatusError(500, "InternalError", "no leader"), ["Scheduled"]),
+        (StatusError(503, "ServiceUnavailable", "shutting down"), ["Scheduled"]),
+        (refused_connection(), ["Scheduled"]),
+        (StatusError(403, "Forbidden", "denied by a policy"), ["FailedScheduling"]),
+        (Unavailable("connection reset"), ["FailedScheduling"]),
+    ],
+)
+async def test_binding_is_retried_at_once_after_transient_errors(
+    error: Exception, reasons: list[str]
+) -> None:
+    cluster, errors = Cluster(), [error] * 3
+    cluster.node("n1")
+
+    def fail(call: str) -> None:
+        if call == "bind p" and errors:
+            raise errors.pop()
+
+    cluster.fail = fail
+    async with running_scheduler(cluster):
+        cluster.pod("p")
+        await cluster.clock.advance(0.5)
+        assert [reason for _, reason, _ in cluster.events] == reasons
+
+
+async def test_preemptor_reports_its_node_and_victims_despite_a_failed_status_write() -> None:
+    cluster = Cluster()
+    cluster.node("n1")
+    cluster.pod("low", nodeName="n1", terminationGracePeriodSeconds=30)
+    cluster.fail = fail_first_calls("status low")
+    async with running_scheduler(cluster):
+        cluster.pod("high", priority=1)
+        await cluster.clock.advance(0.5)
+        assert "deletionTimestamp" in cluster.get_pod("low")["metadata"]
+        assert cluster.events[0][2] == (
+            "0/1 nodes are available: 1 Insufficient cpu. "
+            "preemption: found a potential placement for pod on node n1, preempting 1 victims"
+        )

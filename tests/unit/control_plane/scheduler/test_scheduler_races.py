@@ -52,7 +52,7 @@ async def test_victims_are_evicted_even_if_a_nomination_cannot_be_cleared():
 
         cluster.fail = fail
         cluster.pod("high", priority=10)
-        await cluster.scheduled_node("high")
+        await cluster.clock.advance(0.5)
         assert [name for name, _ in preemption_events(cluster)] == ["first", "second"]
 
 

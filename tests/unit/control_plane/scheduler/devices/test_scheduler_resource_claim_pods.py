@@ -101,7 +101,7 @@ async def test_slow_webhook_for_resource_claims_does_not_stop_scheduling(slow_re
         for number in range(20):
             claims = [{"name": "c", "resourceClaimName": f"c{number}"}]
             cluster.pod(f"p{number}", cpu="1m", resourceClaims=claims)
-        await cluster.scheduled_node("p0")
+        await cluster.clock.advance(0.5)
         assert len(waiting_requests) >= 16
         cluster.pod("other", cpu="1m")
         await cluster.clock.advance(2)
