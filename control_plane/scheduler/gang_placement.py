@@ -22,13 +22,7 @@ from control_plane.scheduler.devices.allocator import AllocationFailed
 from control_plane.scheduler.extenders import ExtenderError
 from control_plane.scheduler.filters import FilterResult
 from control_plane.scheduler.gang_preemption import select_victims
-from control_plane.scheduler.gangs import (
-    TOO_FEW_PODS_MESSAGE,
-    Gang,
-    Gangs,
-    next_group_condition,
-    pod_group_key,
-)
+from control_plane.scheduler.gangs import Gang, Gangs, min_count_message, next_group_condition, pod_group_key
 from control_plane.scheduler.metrics import ALGORITHM_DURATION
 from control_plane.scheduler.pod_info import PodInfo, is_preempted
 from control_plane.scheduler.pod_writer import SCHEDULER_ERROR
@@ -84,10 +78,13 @@ class GangPlacer:
             decisions = [Decision("", inconsistency, reason=SCHEDULER_ERROR)] * len(items)
         else:
             decisions = await self._try_assume_pods(items)
-        has_min_count = not inconsistency and self._gangs.scheduled_pod_count(gang) >= gang.min_count
+        scheduled = self._gangs.scheduled_pod_count(gang)
+        placed = sum(bool(decision.node) for decision in decisions)
+        has_min_count = not inconsistency and scheduled >= gang.min_count
+        shortfall = "" if has_min_count else min_count_message(gang, scheduled - placed, decisions)
         to_evict: tuple[PodInfo, ...] = ()
         rejecting_filters: set[str] = set()
-        if not has_min_count and not inconsistency:
+        if not (has_min_count and placed) and not inconsistency:
             for item, decision in zip(items, decisions, strict=True):
                 if decision.node:
                     self._binder.unreserve(item.info, decision)
@@ -96,9 +93,17 @@ class GangPlacer:
                 for item in items:
                     self._binder.queue.requeue(item, frozenset(), event_count)
                 return
-            to_evict = await self._preempt_for_gang(gang, items, rejecting_filters)
+            if any(decision.reason == SCHEDULER_ERROR for decision in decisions):
+                for item in items:
+                    self._decider.clear_nomination(item.info)
+            else:
+                to_evict = await self._preempt_for_gang(gang, items, rejecting_filters)
+        if shortfall and to_evict:
+            shortfall += (
+                f", pod group preemption: found a placement for podgroup, preempting {len(to_evict)} victims"
+            )
         ALGORITHM_DURATION.observe(time.perf_counter() - first.tried)
-        group.create_task(self._update_group_condition(self._gangs.get(gang.key), decisions, has_min_count))
+        group.create_task(self._update_group_condition(self._gangs.get(gang.key), decisions, shortfall))
         # The pods wait for the evictions. An earlier retry would not see that preemption is in progress.
         eviction_task = group.create_task(self._evict_victims(first.info, to_evict)) if to_evict else None
         for item, decision in zip(items, decisions, strict=True):
@@ -111,7 +116,8 @@ class GangPlacer:
                 group.create_task(self._binder.bind(item, decision))
                 continue
             if decision.node:
-                decision = Decision("", TOO_FEW_PODS_MESSAGE, _retry_on_any_change_result(decision))
+                message = f"pod group is unschedulable, {shortfall}"
+                decision = Decision("", message, _retry_on_any_change_result(decision))
             elif (result := decision.result) is not None:
                 result = msgspec.structs.replace(result, plugins=result.plugins | rejecting_filters)
                 decision = msgspec.structs.replace(decision, result=result)
@@ -122,7 +128,8 @@ class GangPlacer:
     ) -> tuple[PodInfo, ...]:
         """Returns the victims to preempt for a gang, and nominates nodes for its pods.
 
-        The filters that reject a pod in a dry run are added to ``rejecting_filters``.
+        It makes way for as many pods as can fit. The filters that reject a pod in a dry run are added to
+        ``rejecting_filters``.
         """
         if not all(self._can_preempt(item.info) for item in items):
             return ()
@@ -136,8 +143,10 @@ class GangPlacer:
             log.warning("PodGroup %s: preemption failed: %s", gang.key, error)
             return ()
         expected_nodes: list[str] = []
+        goal = max(gang.min_count, self._gangs.scheduled_pod_count(gang) + 1)
 
         def gang_fits() -> bool:
+            nonlocal goal
             decisions: list[Decision] = []
             try:
                 for item, extender_result in zip(items, extender_results, strict=True):
@@ -146,15 +155,18 @@ class GangPlacer:
                         self._binder.assume(item.info, decisions[-1])
                     elif (result := decisions[-1].result) is not None:
                         rejecting_filters.update(result.plugins)
-                has_min_count = self._gangs.scheduled_pod_count(gang) >= gang.min_count
+                scheduled = self._gangs.scheduled_pod_count(gang)
             except AllocationFailed, PluginError:
-                has_min_count = False
+                scheduled = 0
             for item, decision in zip(items, decisions, strict=False):
                 if decision.node:
                     self._binder.unreserve(item.info, decision)
-            if has_min_count:
-                expected_nodes[:] = [decision.node for decision in decisions]
-            return has_min_count
+            if scheduled < goal:
+                return False
+            if not expected_nodes:  # The first dry run is without any of the possible victims.
+                goal = scheduled
+            expected_nodes[:] = [decision.node for decision in decisions]
+            return True
 
         units = self._gangs.victim_units(gang, preemption.parse_pdbs(self._list_pdbs()))
         selected_units = select_victims(self._binder.table, units, gang_fits)
@@ -163,16 +175,10 @@ class GangPlacer:
                 self._binder.queue.requeue_unschedulable_pods()
         return selected_units
 
-    async def update_pod_group_status(self, info: PodInfo, decision: Decision) -> None:
-        """Updates a PodGroup without ``minCount``, which counts as scheduled once any pod is."""
-        await self._update_group_condition(
-            self._gangs.get(pod_group_key(info)), [decision], bool(decision.node)
-        )
-
     async def _update_group_condition(
-        self, group: Object, decisions: Sequence[Decision], has_min_count: bool
+        self, group: Object, decisions: Sequence[Decision], shortfall: str
     ) -> None:
-        condition = next_group_condition(group, decisions, self._clock.now(), enough=has_min_count)
+        condition = next_group_condition(group, decisions, self._clock.now(), shortfall=shortfall)
         try:
             if group and condition is not None:
                 await self._binder.pod_writer.write_group_condition(group, condition)

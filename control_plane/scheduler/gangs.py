@@ -1,7 +1,8 @@
 """Tracks PodGroup membership, and holds a gang's pods until there are enough.
 
 A group with the ``gang`` policy waits until it has ``minCount`` pods, which are then scheduled together. If
-fewer fit, none is bound. This requires the GenericWorkload feature gate.
+fewer fit, none is bound. A group with the ``basic`` policy is like a gang whose ``minCount`` is 1. This
+requires the GenericWorkload feature gate.
 
 Source: k8s.io/kubernetes/pkg/scheduler/framework/plugins/gangscheduling, schedule_one_podgroup.go,
 framework/preemption/podgrouppreemption.go.
@@ -30,13 +31,12 @@ from control_plane.scheduler.preemption import (
 from control_plane.scheduler.queue import QueuedPod, SchedulingQueue
 from control_plane.scheduler.scheduling_cycle import Decision
 
-TOO_FEW_PODS_MESSAGE: Final = "waiting for minCount pods from a gang to be scheduled"
 _SCHEDULED_CONDITION: Final = "PodGroupInitiallyScheduled"
 _ALL_PODS_IN_GROUP: Final = "all pods in a single pod group"
 
 
 class Gang(msgspec.Struct, frozen=True):
-    """A PodGroup with the ``gang`` scheduling policy."""
+    """A PodGroup's scheduling policy."""
 
     key: ObjectKey
     min_count: int
@@ -47,19 +47,35 @@ def pod_group_key(info: PodInfo) -> ObjectKey:
     return ObjectKey(info.namespace, info.group)
 
 
+def min_count_message(gang: Gang, scheduled: int, decisions: Sequence[Decision]) -> str:
+    """Says when ``minCount`` became unreachable. ``scheduled`` counts the pods that had a node before."""
+    remaining = len(decisions)
+    for decision in decisions:
+        if scheduled + remaining < gang.min_count:
+            break
+        scheduled, remaining = scheduled + bool(decision.node), remaining - 1
+    return f"minCount ({gang.min_count}) cannot be satisfied: {scheduled} scheduled, {remaining} remaining"
+
+
+def _min_count(group: Object) -> int:
+    policy = ((group.get("spec") or {}).get("schedulingPolicy") or {}).get("gang")
+    return 1 if policy is None else int(policy["minCount"])
+
+
 def next_group_condition(
-    group: Object, decisions: Sequence[Decision], now: datetime, *, enough: bool
+    group: Object, decisions: Sequence[Decision], now: datetime, *, shortfall: str
 ) -> Object | None:
-    """Returns the PodGroup's new condition, or None if it is unchanged or already true."""
+    """Returns the PodGroup's new condition, or None if it is unchanged or already true.
+
+    ``shortfall`` says why too few pods have a node, and is empty if enough have one.
+    """
     current_condition = get_condition(group, _SCHEDULED_CONDITION) or {}
-    has_error = any(decision.reason == SCHEDULER_ERROR for decision in decisions if not decision.node)
+    error = next((decision.message for decision in decisions if decision.reason == SCHEDULER_ERROR), "")
     desired_condition = {
         "type": _SCHEDULED_CONDITION,
-        "status": str(enough),
-        "reason": "Scheduled" if enough else SCHEDULER_ERROR if has_error else UNSCHEDULABLE,
-        "message": ""
-        if enough
-        else next((decision.message for decision in decisions if decision.message), TOO_FEW_PODS_MESSAGE),
+        "status": str(not shortfall),
+        "reason": "Scheduled" if not shortfall else SCHEDULER_ERROR if error else UNSCHEDULABLE,
+        "message": shortfall and (error or shortfall),
         "observedGeneration": metadata(group).get("generation", 0),
     }
     if (
@@ -91,6 +107,12 @@ class Gangs:
         self._group_by_pod_uid: dict[str, ObjectKey] = {}
         queue.is_gated = self._is_gated
         groups.on_change(lambda group: self._release_members(key_of(group)))
+        groups.add_handler(on_update=self._on_group_updated)
+
+    def _on_group_updated(self, old: Object, new: Object) -> None:
+        if _min_count(new) < _min_count(old):
+            for uid in self._members_by_group.get(key_of(new), ()):
+                self._queue.retry_without_backoff(uid)
 
     def add_member(self, uid: str, key: ObjectKey) -> None:
         """Registers a pod as a member of a group."""
@@ -112,20 +134,18 @@ class Gangs:
     def gang_of(self, info: PodInfo) -> Gang | None:
         """Returns the pod's gang, or None if the pod is scheduled individually."""
         group = self._pod_group_informer.lister.get_by_key(pod_group_key(info)) if info.group else None
-        spec = (group or {}).get("spec") or {}
-        policy = (spec.get("schedulingPolicy") or {}).get("gang")
-        if policy is None:
+        if group is None:
             return None
-        return Gang(pod_group_key(info), int(policy["minCount"]), int(spec.get("priority") or 0))
+        return Gang(
+            pod_group_key(info), _min_count(group), int((group.get("spec") or {}).get("priority") or 0)
+        )
 
     def _is_gated(self, info: PodInfo) -> bool:
         """Returns whether the pod must wait because its group is missing or has too few pods."""
         if not info.group:
             return False
-        if self._pod_group_informer.lister.get_by_key(pod_group_key(info)) is None:
-            return True
         gang = self.gang_of(info)
-        return gang is not None and len(self._members_by_group.get(gang.key, ())) < gang.min_count
+        return gang is None or len(self._members_by_group.get(gang.key, ())) < gang.min_count
 
     def _release_members(self, key: ObjectKey) -> None:
         for uid in tuple(self._members_by_group.get(key, ())):

@@ -355,8 +355,6 @@ class Scheduler:
                 self._nominations.remove_nomination(item.info.uid)
                 self._binder.bind_semaphore.release()
                 continue
-            if item.info.group and self._gang_tracker is not None:
-                group.create_task(self._gang_placer.update_pod_group_status(item.info, decision))
             if decision.node:
                 self._binder.assume(item.info, decision)
                 group.create_task(self._binder.bind(item, decision))

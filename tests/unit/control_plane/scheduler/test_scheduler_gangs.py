@@ -37,7 +37,9 @@ async def test_gang_that_does_not_fit_binds_no_pod_and_holds_no_capacity() -> No
             add_gang_member(cluster, name)
         assert await scheduled_nodes(cluster, *"abc") == ["", "", ""]
         messages = {cluster.scheduled_condition(name)["message"] for name in "abc"}
-        assert "waiting for minCount pods from a gang to be scheduled" in messages
+        text = "minCount (3) cannot be satisfied: 2 scheduled, 0 remaining"
+        assert f"pod group is unschedulable, {text}" in messages
+        assert pod_group_condition(cluster)["message"] == text
         assert pod_group_condition(cluster)["reason"] == "Unschedulable"
         cluster.pod("alone")
         assert await cluster.scheduled_node("alone") != ""
@@ -163,11 +165,12 @@ async def test_gang_with_preemption_policy_never_does_not_preempt() -> None:
         ),
     ],
 )
-async def test_gang_with_inconsistent_pods_reports_error(spec: Any, text: str) -> None:
+@pytest.mark.parametrize("min_count", [2, 0], ids=["gang", "basic"])
+async def test_pod_group_with_inconsistent_pods_reports_error(spec: Any, text: str, min_count: int) -> None:
     cluster = Cluster()
     cluster.node("n1", cpu="8")
     async with running_scheduler(cluster, gangs=True):
-        cluster.group("g", 2, priority=10)
+        cluster.group("g", min_count, priority=10)
         add_gang_member(cluster, "a", priority=10)
         add_gang_member(cluster, "b", **spec)
         assert await scheduled_nodes(cluster, "a", "b") == ["", ""]
@@ -185,3 +188,35 @@ async def test_pod_groups_are_ignored_when_feature_is_disabled() -> None:
         add_gang_member(cluster, "a")
         assert await cluster.scheduled_node("a") == "n1"
         assert not any(key[0] == POD_GROUPS.resource for key in cluster.objects)
+
+
+async def test_gang_is_retried_when_its_min_count_is_lowered() -> None:
+    cluster = Cluster()
+    cluster.node("n1")
+    cluster.group("g", 2)
+    async with running_scheduler(cluster, gangs=True):
+        for name in "ab":
+            add_gang_member(cluster, name)
+        await cluster.clock.advance(20)
+        cluster.group("g", 1)
+        assert await scheduled_nodes(cluster, *"ab") == ["n1", ""]
+
+
+@pytest.mark.parametrize("min_count", [1, 0], ids=["gang", "basic"])
+async def test_pods_beyond_min_count_preempt_together(min_count: int) -> None:
+    cluster = Cluster()
+    for number in range(3):
+        cluster.node(f"n{number}")
+    cluster.group("g", min_count, priority=10)
+    add_gang_member(cluster, "a", priority=10, nodeName="n0")
+    for node in ("n1", "n2"):
+        cluster.pod(f"on-{node}", nodeName=node, terminationGracePeriodSeconds=30)
+    for name in "bc":
+        add_gang_member(cluster, name, priority=10)
+    async with running_scheduler(cluster, gangs=True):
+        await cluster.clock.advance(20)
+        assert {cluster.nominated_node(name) for name in "bc"} == {"n1", "n2"}
+        cluster.finish("on-n1")
+        cluster.finish("on-n2")
+        await cluster.clock.advance(20)
+        assert sorted(await scheduled_nodes(cluster, *"bc")) == ["n1", "n2"]
