@@ -16,7 +16,8 @@ from control_plane.api import v1
 from control_plane.scheduler import node_matching as nodes
 from control_plane.scheduler import volume_filters
 from control_plane.scheduler.custom_plugins import PluginError
-from control_plane.scheduler.devices.claims import Devices, FatalReason
+from control_plane.scheduler.devices.claims import Devices
+from control_plane.scheduler.devices.device_requests import FatalReason
 from control_plane.scheduler.node_table import (
     Counter,
     Ints,
@@ -359,8 +360,8 @@ def filter_dynamic_resources(view: View, info: PodInfo) -> Reasons:
 type Filter = Callable[[View, PodInfo], Reasons]
 
 FILTERS: dict[str, Filter] = {
-    "NodeUnschedulable": filter_node_unschedulable,
     "NodeName": filter_node_name,
+    "NodeUnschedulable": filter_node_unschedulable,
     "TaintToleration": filter_taint_toleration,
     "NodeAffinity": filter_node_affinity,
     "NodePorts": filter_node_ports,

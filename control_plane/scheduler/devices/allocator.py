@@ -9,6 +9,7 @@ from fractions import Fraction
 from typing import Any, Final
 
 from control_plane.api import tolerations
+from control_plane.api.meta import key_of
 from control_plane.scheduler.devices import capacity
 from control_plane.scheduler.devices.allocated_devices import AllocatedDevices
 from control_plane.scheduler.devices.device_requests import (
@@ -147,7 +148,7 @@ class AllocationSearch:
                 cached_candidates = [
                     device
                     for device in cached_candidates
-                    if capacity.consumed_capacity(device, subrequest.capacity) is not None
+                    if self._consumed_capacity(claim, subrequest, device) is not None
                 ]
             elif not subrequest.admin:
                 cached_candidates = [
@@ -180,7 +181,7 @@ class AllocationSearch:
             return False
         amounts: capacity.Amounts = {}
         if device.shared or subrequest.capacity:
-            capacity_share = capacity.consumed_capacity(device, subrequest.capacity)
+            capacity_share = self._consumed_capacity(claim, subrequest, device)
             if capacity_share is None or (device.shared and not self._has_capacity(device, capacity_share)):
                 return False
             amounts = capacity_share if device.shared else {}
@@ -201,6 +202,20 @@ class AllocationSearch:
             self._constraint_values.setdefault(key, []).append(value)
         self.chosen_devices[claim].append(ChosenDevice(subrequest, device, amounts, uses_counters))
         return True
+
+    def _consumed_capacity(
+        self, claim: int, subrequest: SubRequest, device: Device
+    ) -> capacity.Amounts | None:
+        """Raises InvalidRequest for a negative amount, which would add capacity for other claims."""
+        amounts = capacity.consumed_capacity(device, subrequest.capacity)
+        for name, amount in (amounts or {}).items():
+            if amount < 0:
+                raise InvalidRequest(
+                    f"claim {key_of(self._claim_requests.claims[claim])}, request {subrequest.name}: "
+                    f"checking capacity for device {device.id}: "
+                    f'capacity "{device.capacity[name][0]}": capacity value is negative'
+                )
+        return amounts
 
     def _undo_last_allocation(self, claim: int) -> None:
         """Undoes the claim's most recent device allocation."""

@@ -48,7 +48,9 @@ def _round_up_to_policy(requested_amount: Fraction | None, capacity: Object) -> 
     values = [quantity.parse(value) for value in policy.get("validValues") or ()]
     if values:
         return next((value for value in values if value >= requested_amount), None)
-    valid_range = policy.get("validRange") or {}
+    valid_range = policy.get("validRange")
+    if not valid_range:
+        return requested_amount
     minimum = quantity.parse(valid_range.get("min") or "0")
     amount = max(requested_amount, minimum)
     if valid_range.get("step"):

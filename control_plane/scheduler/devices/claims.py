@@ -32,6 +32,7 @@ from control_plane.scheduler.devices.allocator import (
     Deadline,
     InvalidRequest,
 )
+from control_plane.scheduler.devices.device_requests import FatalReason
 from control_plane.scheduler.devices.slices import Slices
 from control_plane.scheduler.node_table import Ints, Mask, NodeTable
 from control_plane.scheduler.plugin_arguments import DynamicResourcesArgs
@@ -43,10 +44,6 @@ CLAIM_NOT_AVAILABLE = "resourceclaim not available on the node"
 STALE_EXTENDED_CLAIM = "cannot schedule extended resource claim"
 #: The maximum number of pods that a ResourceClaim can be reserved for.
 _MAX_USERS = 256
-
-
-class FatalReason(str):
-    """A filter reason that fails the whole scheduling attempt, not only the affected nodes."""
 
 
 class DevicePlan(msgspec.Struct, frozen=True):
@@ -192,7 +189,9 @@ class Devices:
             if len(users) >= _MAX_USERS and not resource_claims.is_reserved_for(info.pod, claim):
                 return "resourceclaim in use"
         to_allocate = device_requests.read(self._unallocated_claims(info), self._get_device_class)
-        return to_allocate if isinstance(to_allocate, str) else ""
+        return (
+            to_allocate if isinstance(to_allocate, str) and not isinstance(to_allocate, FatalReason) else ""
+        )
 
     def _unallocated_claims(self, info: PodInfo) -> list[Object]:
         by_uid = {uid_of(claim): claim for claim in self.claims_of(info)}
@@ -227,9 +226,11 @@ class Devices:
                     info, {name: extended_resources[name] for name in dra_resources}
                 )[0]
             to_allocate = requests_cache[dra_resources]
-            if isinstance(to_allocate, str) or not to_allocate.requests:
-                continue
             try:
+                if isinstance(to_allocate, FatalReason):
+                    raise InvalidRequest(to_allocate)
+                if isinstance(to_allocate, str) or not to_allocate.requests:
+                    continue
                 self._run_allocator(to_allocate, table, row, deadline)
             except AllocationFailed as failure:
                 reason = FatalReason(failure) if isinstance(failure, InvalidRequest) else str(failure)

@@ -19,6 +19,10 @@ MAX_DEVICES_PER_CLAIM: Final = 32
 _MAX_ALTERNATIVES: Final = 8
 
 
+class FatalReason(str):
+    """A filter reason that fails the whole scheduling attempt, not only the affected nodes."""
+
+
 class SubRequest(msgspec.Struct, eq=False):
     """An exact device request, or one alternative of a request.
 
@@ -98,7 +102,9 @@ def read(claims: Sequence[Object], device_class: Callable[[str], Object | None])
                     f"adding {count} devices exceeds the claim limit of {MAX_DEVICES_PER_CLAIM}, "
                     f"with {min_devices}"
                 )
-                return f"claim {key_of(claim)}, request {request['name']}: {text} already accounted for"
+                return FatalReason(
+                    f"claim {key_of(claim)}, request {request['name']}: {text} already accounted for"
+                )
             min_devices += count
         constraints.append(
             tuple(

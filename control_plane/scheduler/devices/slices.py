@@ -19,6 +19,10 @@ lazy from control_plane.lib.cel.errors import CompileError, EvaluationError
 
 type Counters = dict[tuple[str, str], Fraction]
 INVALID_POOL: Final = "invalid"
+_MISSING_KEY_HINT: Final = (
+    ". consider using CEL optional chaining (.? followed by orValue()) "
+    "or guarding the check with has() for optional fields"
+)
 
 
 class DeviceId(NamedTuple):
@@ -70,7 +74,7 @@ class Device(msgspec.Struct, eq=False):
         except CompileError as error:
             return f"CEL compile error: {error}"
         except EvaluationError as error:
-            return f"CEL runtime error: {error}"
+            return f"CEL runtime error: {error}" + (_MISSING_KEY_HINT if "no such key:" in str(error) else "")
 
 
 class Pool(msgspec.Struct, eq=False):

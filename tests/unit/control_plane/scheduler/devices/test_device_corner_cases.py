@@ -194,3 +194,25 @@ async def test_deleting_extended_resource_claim_keeps_other_finalizers():
     async with running_device_binder(server) as binder:
         await binder.unreserve(DevicePlan((), ({"requestName": "r"},)), pod_using_claim("a"))
         assert server.find(RESOURCE_CLAIMS, "generated")["metadata"]["finalizers"] == ["example.com/audit"]
+
+
+@pytest.mark.parametrize(
+    ("requests", "message"),
+    [
+        (
+            [device_request(capacity={"requests": {"memory": "-1Gi"}})],
+            f'request r: checking capacity for device {X}: capacity "memory": capacity value is negative$',
+        ),
+        (
+            [device_request("r", count=30), device_request("s", count=3)],
+            "request s: adding 3 devices exceeds the claim limit of 32, with 30 already accounted for$",
+        ),
+        ([device_request(**IS_LARGE)], r"no such key: model\. consider using CEL optional chaining"),
+    ],
+)
+def test_invalid_device_request_is_a_scheduler_error(requests, message):
+    shared = device("x", allowMultipleAllocations=True, capacity={"memory": {"value": "1Gi"}})
+    world = DeviceCluster([resource_slice("a", shared)])
+    world.claim("c", *requests)
+    with pytest.raises(PluginError, match=message):
+        world.rejection_reasons()

@@ -257,11 +257,6 @@ def test_pod_waiting_for_resource_claims_reports_reason() -> None:
     world.claim("c", {"name": "r", "exactly": {"deviceClassName": "none"}})
     assert world.devices.unschedulable_reason(world.pod("none")) == 'resourceclaim "none" not found'
     assert world.devices.unschedulable_reason(world.pod("c")) == "request r: device class none does not exist"
-    world.claim("c", device_request("r", count=30), device_request("s", count=3))
-    text = (
-        "claim ns/c, request s: adding 3 devices exceeds the claim limit of 32, with 30 already accounted for"
-    )
-    assert world.devices.unschedulable_reason(world.pod("c")) == text
     world.claim("c", device_request())
     assert world.devices.unschedulable_reason(world.pod("c")) == ""
     world.devices.in_flight_allocations.add("c")
