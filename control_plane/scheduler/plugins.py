@@ -13,8 +13,8 @@ from control_plane.scheduler.plugin_arguments import Arguments
 
 #: Filters of the default profile, in upstream's order.
 FILTERS = (
-    "NodeUnschedulable",
     "NodeName",
+    "NodeUnschedulable",
     "TaintToleration",
     "NodeAffinity",
     "NodePorts",

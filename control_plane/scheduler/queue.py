@@ -129,13 +129,13 @@ class SchedulingQueue:
             )
             existing_item.info = info
             if self._sub_queue_by_uid[info.uid] in ("unschedulable", "gated"):
-                self._move_to_active_queue(existing_item, f"UnschedulablePod{event}")
+                self._move_to_active_queue(existing_item, f"TargetPod{event}")
             elif self.is_in_flight(info.uid):
                 existing_item.hurried = True  # The current attempt has not seen this update.
             return
         item = QueuedPod(info, added=self._clock.monotonic())
         self._queued_pods[info.uid] = item
-        self._move_to_active_queue(item, "UnschedulablePodAdd")
+        self._move_to_active_queue(item, "UnscheduledPodAdd")
 
     def _move_to_active_queue(self, item: QueuedPod, event: str) -> None:
         info = item.info

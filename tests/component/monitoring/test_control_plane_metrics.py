@@ -189,9 +189,7 @@ def test_scheduler_counts_queue_moves_attempts_and_extension_points(bench: Bench
     )
     bench.node("small", cpu="1")
     bench.pod("big", cpu="2", schedulingGates=[{"name": "wait"}])
-    eventually(
-        lambda: metrics("scheduler").total(incoming, queue="unschedulable", event="UnschedulablePodAdd")
-    )
+    eventually(lambda: metrics("scheduler").total(incoming, queue="unschedulable", event="UnscheduledPodAdd"))
     assert bench.admin.merge_patch(f"{PODS}/big", {"spec": {"schedulingGates": None}}).status == 200
     eventually(
         lambda: metrics("scheduler").total(incoming, queue="unschedulable", event="ScheduleAttemptFailure")
@@ -201,9 +199,7 @@ def test_scheduler_counts_queue_moves_attempts_and_extension_points(bench: Bench
     eventually(lambda: metrics("scheduler").total("scheduler_pod_scheduling_attempts_count") == 1)
 
     found = metrics("scheduler")
-    assert (
-        found.total(incoming, queue="active", event="UnschedulablePodUpdatePodSchedulingGatesEliminated") == 1
-    )
+    assert found.total(incoming, queue="active", event="TargetPodUpdatePodSchedulingGatesEliminated") == 1
     attempts = found.total("scheduler_schedule_attempts_total")
     assert found.total("scheduler_pod_scheduling_attempts_sum") == attempts >= 2
     assert found.total(incoming, queue="active") == attempts
