@@ -27,6 +27,7 @@ _NO_SESSIONS_EXIT_CODE: Final = 21
 _SESSION_NOT_FOUND_EXIT_CODE: Final = 2
 _DEVICE_SECONDS: Final = 30
 _MULTIPATH_SECONDS: Final = 10
+_ATTACH_ATTEMPTS: Final = 5
 _LOGIN_SECONDS: Final = 150.0
 _DISCOVERY: Final = "discovery.sendtargets.auth."
 _SESSION: Final = "node.session.auth."
@@ -98,25 +99,30 @@ class Initiator:
     async def attach(self, disk: Disk, chap_settings: ChapSettings, active_portals: Collection[str]) -> str:
         """Logs in to the portals that are not in ``active_portals`` and returns the device.
 
-        One working portal is enough.
+        One working portal is enough. The others are retried, because a disk that is mounted through a single
+        path stays without redundancy until it is detached.
 
         Raises: VolumeError, CommandError.
         """
         await self._create_iface(disk)
-        reason, session_count = "", len(disk.portals)
-        for portal in disk.portals:
-            if portal in active_portals:
-                continue
-            try:
-                await self._log_in(disk, portal, chap_settings)
-            except (subprocesses.CommandError, VolumeError) as error:
-                log.warning("iscsi: %s of %s: %s", portal, disk.iqn, error)
-                reason, session_count = str(error), session_count - 1
-        self._scan_lun(disk)
-        devices = await self._wait_for_devices(disk, session_count)
-        if not devices:
-            detail = reason or f"the target has no LUN {disk.lun}, or it did not appear in time"
-            raise VolumeError(f"failed to get any path for iscsi disk, last err seen:\n{detail}")
+        missing_portals = [portal for portal in disk.portals if portal not in active_portals]
+        reason = f"the target has no LUN {disk.lun}, or it did not appear in time"
+        for attempt in range(_ATTACH_ATTEMPTS):
+            for portal in tuple(missing_portals):
+                try:
+                    await self._log_in(disk, portal, chap_settings)
+                except (subprocesses.CommandError, VolumeError) as error:
+                    log.warning("iscsi: %s of %s: %s", portal, disk.iqn, error)
+                    reason = str(error)
+                else:
+                    missing_portals.remove(portal)
+            self._scan_lun(disk)
+            devices = await self._wait_for_devices(disk, len(disk.portals) - len(missing_portals))
+            if not devices:
+                raise VolumeError(f"failed to get any path for iscsi disk, last err seen:\n{reason}")
+            # Two paths are redundant already, so the other portals get only one more attempt.
+            if len(devices) >= len(disk.portals) or (len(devices) > 1 and attempt > 0):
+                break
         # Wait for multipathd only if there are several portals.
         for _ in range(_MULTIPATH_SECONDS if len(disk.portals) > 1 else 1):
             if multipath_device := self._find_multipath_device(devices):

@@ -419,4 +419,29 @@ async def test_iscsi_waits_30_seconds_for_the_devices_of_working_portals(
     device = await subject.attach(
         initiator.Disk(portals=PORTALS, iqn=IQN, lun=7), initiator.ChapSettings(), set()
     )
-    assert (PORTALS[0] in device, len(polls)) == (True, delay + 1)
+    assert (PORTALS[0] in device, len(polls)) == (True, 5 if dead_portals else delay + 1)
+
+
+@pytest.mark.parametrize(
+    ("working", "failures", "attempts"),
+    [
+        pytest.param(1, 2, 3, id="recovers"),
+        pytest.param(1, 9, 5, id="single-path"),
+        pytest.param(2, 9, 2, id="already-redundant"),
+    ],
+)
+async def test_iscsi_retries_a_portal_that_fails(
+    machine: Machine, working: int, failures: int, attempts: int
+) -> None:
+    flaky, discoveries = "10.0.0.3:3260", []
+
+    async def run(*command: str, **options: Any) -> bytes:
+        if flaky in command and "--discover" in command:
+            discoveries.append(command)
+            machine.dead_portals = {flaky} if len(discoveries) <= failures else set()
+        return await machine(*command, **options)
+
+    disk = initiator.Disk(portals=(flaky, *PORTALS[:working]), iqn=IQN, lun=7)
+    await initiator.Initiator(run, str(machine.root), pause=0).attach(disk, initiator.ChapSettings(), set())
+    assert (len(discoveries), flaky in machine.sessions) == (attempts, failures < attempts)
+    assert sum("--login" in command for command in machine.commands) == len(machine.sessions)
