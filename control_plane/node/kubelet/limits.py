@@ -19,6 +19,8 @@ EXPANDED_LENGTH: Final = 8 << 20
 IMAGE_REFERENCE_LENGTH: Final = 1024
 #: The head of the runtime's response to an exec, attach or port-forward request, and a refusal's body.
 STREAM_RESPONSE_BYTES: Final = 1 << 16
+#: The devices of one DRA driver whose health is kept. Further ones stay Unknown.
+DRA_HEALTH_DEVICES: Final = 16_384
 
 # A pod that exceeds one of these is rejected at admission, unless it already runs.
 POD_CONTAINERS: Final = 500

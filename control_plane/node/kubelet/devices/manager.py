@@ -41,12 +41,17 @@ _NOT_HEALTHY_YET: Final = (
 
 
 class _Resource(msgspec.Struct):
-    """A resource's devices. If ``plugin`` is None, it disconnected at the time ``gone``."""
+    """A resource's devices. Without ``plugins``, the last one disconnected at the time ``gone``."""
 
-    plugin: Plugin | None = None
+    #: The connected instances, oldest first. During a rolling update there are several.
+    plugins: list[Plugin] = []
     gone: float = 0.0
     devices: dict[str, api.Device] = {}
     pre_start_required: bool = False
+
+    @property
+    def plugin(self) -> Plugin | None:
+        return self.plugins[-1] if self.plugins else None
 
     @property
     def healthy_devices(self) -> set[str]:
@@ -115,9 +120,9 @@ class DeviceManager:
 
     async def forget(self, name: str, endpoint: str = "") -> None:
         """Disconnects a plugin whose registration socket was removed. An empty ``endpoint`` matches any."""
-        plugin = self._resources_by_name[name].plugin if name in self._resources_by_name else None
-        if plugin is not None and endpoint in ("", plugin.socket_path):
-            await plugin.close()
+        for plugin in tuple(self._resources_by_name.get(name, _Resource()).plugins):
+            if endpoint in ("", plugin.socket_path):
+                await plugin.close()
 
     async def run(self) -> None:
         """Serves registrations. Plugins register again when they see the kubelet's socket recreated."""
@@ -138,14 +143,15 @@ class DeviceManager:
 
     async def _watch_plugin_devices(self, name: str, plugin: Plugin) -> None:
         resource = self._resources_by_name.setdefault(name, _Resource())
-        old_plugin, resource.plugin = resource.plugin, plugin
-        if old_plugin is not None:
+        replaced = [other for other in resource.plugins if other.socket_path == plugin.socket_path]
+        resource.plugins = [*(other for other in resource.plugins if other not in replaced), plugin]
+        for old_plugin in replaced:
             await old_plugin.close()
         log.info("the device plugin for %s has connected", name)
         try:
             resource.pre_start_required = plugin.options.pre_start_required
             async for devices in plugin.watch_devices():
-                if resource.plugin is not plugin:
+                if plugin not in resource.plugins:
                     break
                 resource.devices = {device.ID: device for device in devices}
                 if name not in self._checkpoint.resource_names:
@@ -155,8 +161,11 @@ class DeviceManager:
             log.info("the device plugin for %s has disconnected: %s", name, error)
         finally:
             await plugin.close()
-            if resource.plugin is plugin:
-                resource.plugin, resource.gone = None, self._clock.monotonic()
+            if plugin in resource.plugins:
+                resource.plugins.remove(plugin)
+                resource.gone = self._clock.monotonic()
+                if resource.plugin is not None:
+                    resource.pre_start_required = resource.plugin.options.pre_start_required
                 self._notify_resource_change(name)
 
     def _notify_resource_change(self, resource: str) -> None:

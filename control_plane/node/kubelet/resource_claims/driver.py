@@ -31,6 +31,8 @@ class Driver:
 
     def __init__(self, name: str, socket: str, version: str = VERSIONS[0]) -> None:
         self.name, self.socket = name, socket
+        #: The gRPC service for device health. It is empty if this instance reports none.
+        self.health_service = ""
         self._grpc_service = _SERVICE.format(version)
         self._channel = Channel(f"unix://{socket}")
 

@@ -13,7 +13,9 @@ from control_plane.api import v1
 from control_plane.lib.clock import Clock
 from control_plane.lib.grpc import messages
 from control_plane.lib.grpc.channel import Channel
-from control_plane.lib.grpc.status import RpcError
+from control_plane.lib.grpc.status import Code, RpcError
+from control_plane.node.kubelet import limits
+from control_plane.node.kubelet.resource_claims.driver import Driver
 from control_plane.node.kubelet.resource_claims.proto import dra_pb2 as dra
 
 log = logging.getLogger(__name__)
@@ -35,8 +37,7 @@ class _HealthReport(msgspec.Struct):
 class Health:
     """One driver's device health. ``changed`` receives the pool and name of each changed device."""
 
-    def __init__(self, service: str, clock: Clock, changed: Callable[[set[tuple[str, str]]], None]) -> None:
-        self._grpc_method = f"/{service}/NodeWatchResources"
+    def __init__(self, clock: Clock, changed: Callable[[set[tuple[str, str]]], None]) -> None:
         self._clock, self._on_health_change = clock, changed
         self._reports_by_device: dict[tuple[str, str], _HealthReport] = {}
 
@@ -47,15 +48,17 @@ class Health:
             return {"health": "Unknown"}
         return {"health": report.state, **({"message": report.message} if report.message else {})}
 
-    async def watch_reports(self, socket: str) -> None:
-        """Reads health reports until the driver closes the stream."""
-        channel = Channel(f"unix://{socket}")
-        stream = channel.start_stream(self._grpc_method, b"", end=True)
+    async def watch_reports(self, driver: Driver) -> None:
+        """Reads health reports until the instance closes the stream."""
+        channel, method = Channel(f"unix://{driver.socket}"), f"/{driver.health_service}/NodeWatchResources"
+        stream = channel.start_stream(method, b"", end=True)
         try:
             while (message := await stream.read()) is not None:
                 self.apply_report(messages.decode(dra.NodeWatchResourcesResponse, message))
         except RpcError as error:
-            log.info("%s ended: %s", self._grpc_method, error.go_message)
+            log.info("%s ended: %s", method, error.go_message)
+            if error.code == Code.UNIMPLEMENTED:
+                driver.health_service = ""
         finally:
             stream.cancel()
             await channel.close()
@@ -67,6 +70,11 @@ class Health:
         now, changed_devices = self._clock.monotonic(), set()
         for device in response.devices:
             key = (device.device.pool_name, device.device.device_name)
+            if (
+                key not in self._reports_by_device
+                and len(self._reports_by_device) >= limits.DRA_HEALTH_DEVICES
+            ):
+                continue
             seconds = device.health_check_timeout_seconds
             state = _STATES.get(device.health, "Unknown")
             report = _HealthReport(

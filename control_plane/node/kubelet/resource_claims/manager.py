@@ -94,9 +94,12 @@ class ClaimManager:
         service = next(
             (health_version for health_version in _HEALTH_VERSIONS if health_version in versions), ""
         )
+        for instance in instances:
+            if instance.socket == endpoint:
+                instance.health_service = service
         if service and name not in self._health_by_driver:
             self._health_by_driver[name] = health.Health(
-                service, self._clock, functools.partial(self._wake_pods_using_devices, name)
+                self._clock, functools.partial(self._wake_pods_using_devices, name)
             )
             self._health_watch_queue.put_nowait(name)
         log.info("registered the DRA driver %s at %s", name, endpoint)
@@ -133,8 +136,8 @@ class ClaimManager:
 
         async def follow() -> None:
             while name in self._drivers:
-                if driver := await self._reachable_instance(name):
-                    await self._health_by_driver[name].watch_reports(driver.socket)
+                if (driver := await self._reachable_instance(name)) and driver.health_service:
+                    await self._health_by_driver[name].watch_reports(driver)
                 await self._clock.sleep(_CLEANUP_INTERVAL_SECONDS)
 
         try:

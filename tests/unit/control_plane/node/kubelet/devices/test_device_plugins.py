@@ -100,6 +100,22 @@ async def run_with_plugin(root: Path, manager: DeviceManager, changed: asyncio.E
         await asyncio.gather(running, return_exceptions=True)
 
 
+async def test_older_device_plugin_keeps_serving_when_a_newer_instance_exits(tmp_path: Path) -> None:
+    manager, changed = manager_for(tmp_path)
+    async with run_with_plugin(tmp_path, manager, changed):
+        newer = DevicePlugin(tmp_path, {"card0": "Healthy", "card1": "Unhealthy"}, tmp_path)
+        changed.clear()
+        try:
+            await manager.register(RESOURCE, newer.serve(), ["v1beta1"])
+            await changed.wait()
+            changed.clear()
+        finally:
+            newer.stop()
+        await changed.wait()
+        assert manager.capacity_and_allocatable() == {RESOURCE: (2, 1)}
+        assert await manager.admit(POD) is None
+
+
 async def test_container_waits_for_device_plugin_after_reboot_but_not_restart(
     tmp_path: Path,
 ) -> None:

@@ -12,7 +12,8 @@ import pytest
 
 from control_plane.lib.clock import FakeClock
 from control_plane.node.kubelet.devices import pod_resources
-from control_plane.node.kubelet.resource_claims.driver import ClaimError
+from control_plane.node.kubelet.resource_claims.driver import ClaimError, Driver
+from control_plane.node.kubelet.resource_claims.health import Health
 from control_plane.node.kubelet.resource_claims.manager import ClaimManager
 from control_plane.node.kubelet.volumes.csi import registration
 from tests.component.kubelet.claim_driver import NAME, ClaimDriver
@@ -89,6 +90,13 @@ async def test_surviving_dra_driver_instance_takes_over(
         await node.watcher.scan_sockets()
     await node.claims.release("u")
     assert getattr(node, left).calls[-1] == ("unprepare", "c")
+
+
+async def test_health_service_that_a_driver_does_not_implement_is_not_called_again(node: Any) -> None:
+    driver = Driver(NAME, str(node.new._socket))
+    driver.health_service = "v1alpha1.DRAResourceHealth"
+    await Health(FakeClock(), lambda _: None).watch_reports(driver)
+    assert not driver.health_service
 
 
 async def test_partly_prepared_resource_claim_needs_its_driver_for_release(node: Any) -> None:

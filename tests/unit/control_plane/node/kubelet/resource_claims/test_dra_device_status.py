@@ -17,7 +17,7 @@ def health_response(device: str, health: int, **fields: Any) -> dra.NodeWatchRes
 
 async def test_device_health_becomes_unknown_after_timeout() -> None:
     clock, changes = FakeClock(), list[set[tuple[str, str]]]()
-    health = Health("v1.DRAResourceHealth", clock, changes.append)
+    health = Health(clock, changes.append)
     health.apply_report(health_response("x", 1))
     health.apply_report(health_response("x", 1))
     health.apply_report(health_response("y", 2, message="é" * 600, health_check_timeout_seconds=90))
@@ -32,6 +32,14 @@ async def test_device_health_becomes_unknown_after_timeout() -> None:
         "Unhealthy",
     )
     assert changes[-1] == {("p", "x")}
+
+
+def test_health_of_too_many_devices_is_ignored_but_known_ones_are_updated(monkeypatch) -> None:
+    monkeypatch.setattr("control_plane.node.kubelet.limits.DRA_HEALTH_DEVICES", 1)
+    health = Health(FakeClock(), lambda _: None)
+    for device, state in (("x", 1), ("y", 1), ("x", 2)):
+        health.apply_report(health_response(device, state))
+    assert [health.device_health("p", name)["health"] for name in "xy"] == ["Unhealthy", "Unknown"]
 
 
 def test_extended_resource_backed_by_claim_is_removed_from_requests() -> None:
