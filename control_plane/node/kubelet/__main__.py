@@ -1,5 +1,6 @@
 """Entry point: ``kubelet``, ``python -m control_plane.node.kubelet``."""
 
+import json
 import logging
 import sys
 
@@ -22,8 +23,12 @@ def main() -> int:
             logging_settings.verbosity or values.get_int("v"),
             logging_settings.format or values.get_string("logging-format"),
         )
+    log = logging.getLogger("kubelet")
+    log.info(
+        "Effective KubeletConfiguration: %s", json.dumps(config.to_configz_object(kubelet_options.config))
+    )
     for warning in config.ineffective_setting_warnings(kubelet_options.config):
-        logging.getLogger("kubelet").warning(warning)
+        log.warning(warning)
     app.adjust_oom_score(kubelet_options.config.oom_score_adj)
     process_title.hide_interpreter()
     return app.run(lambda stop: kubelet.serve(kubelet_options, stop))

@@ -16,6 +16,7 @@ class Reporter:
     """Records pod and node events. ``target`` returns the object to which a pod's events refer.
 
     By default that is the pod itself, even if it is static: kubectl looks for its UID, not the mirror pod's.
+    Until ``own_node`` returns the Node, its name stands in for its UID, which kubectl also looks for.
     """
 
     def __init__(
@@ -23,10 +24,13 @@ class Reporter:
         recorder: events.EventRecorder | None,
         node_name: str,
         target: Callable[[v1.Pod], v1.Pod | None] = lambda pod: pod,
+        *,
+        own_node: Callable[[], v1.Node | None] = lambda: None,
     ) -> None:
         self._recorder = recorder
         self._node_name = node_name
         self._get_involved_object = target
+        self._get_node = own_node
 
     def pod(
         self,
@@ -50,6 +54,7 @@ class Reporter:
         if self._recorder is None:
             log.info("%s node: %s: %s", kind, reason, message)
             return
-        metadata = {"name": self._node_name, "uid": self._node_name}
+        node = self._get_node()
+        metadata = {"name": self._node_name, "uid": meta.uid_of(node) if node else self._node_name}
         involved_object = {"apiVersion": "v1", "kind": "Node", "metadata": metadata}
         self._recorder.event(involved_object, kind, reason, message)

@@ -106,6 +106,8 @@ async def _run_kubelet(host: Host, client: rest.Client | None, stop: asyncio.Eve
             await base_deps.health.check()
             if base_deps.cgroups is not None:
                 await base_deps.cgroups.ensure_qos_cgroups()
+                if host.options.config.memory_reservation_policy != "TieredReservation":
+                    await base_deps.cgroups.clear_memory_protection()
                 await allocatable_enforcement.limit_reserved_cgroups(
                     host.options.config, base_deps.cgroups, base_deps.report.node
                 )

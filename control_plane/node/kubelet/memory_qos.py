@@ -47,15 +47,31 @@ def container_cgroup_settings(
         # The pod's cgroup throttles the container.
         return settings
     if factor is not None and (request != limit or not request):
-        memory_high = int(request + ((limit or allocatable) - request) * factor)
-        memory_high -= memory_high % mmap.PAGESIZE  # Some aarch64 kernels have pages of 16 or 64 KiB.
+        memory_high = _throttling_limit(request, limit or allocatable, factor)
         if memory_high > request:
             settings["memory.high"] = str(memory_high)
     return settings
 
 
+def _throttling_limit(request: int, limit: int, factor: float) -> int:
+    amount = int(request + (limit - request) * factor)
+    return amount - amount % mmap.PAGESIZE  # Some aarch64 kernels have pages of 16 or 64 KiB.
+
+
+def _pod_memory_request(pod: v1.Pod) -> int:
+    return resource_conversion.ceil_value(resource_conversion.pod_requests(pod).get("memory", Fraction(0)))
+
+
+def pod_memory_high(pod: v1.Pod, factor: float | None) -> int:
+    """Returns the throttling limit of a pod that has a pod-level memory limit, or ``UNLIMITED``."""
+    request = _pod_memory_request(pod)
+    limit = resource_conversion.ceil_value(resource_conversion.pod_limits(pod).get("memory", Fraction(0)))
+    memory_high = 0 if factor is None else _throttling_limit(request, limit, factor)
+    return memory_high if memory_high > request else resource_conversion.UNLIMITED
+
+
 def pod_memory_protection(pod: v1.Pod) -> Protection:
-    request = resource_conversion.ceil_value(resource_conversion.pod_requests(pod).get("memory", Fraction(0)))
+    request = _pod_memory_request(pod)
     return Protection(request, 0) if pod_util.qos_class(pod) == "Guaranteed" else Protection(0, request)
 
 

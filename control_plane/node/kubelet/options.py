@@ -10,7 +10,7 @@ from typing import Any, Final, cast
 
 import msgspec
 
-from control_plane.api import v1, validation_names
+from control_plane.api import quantity, v1, validation_names
 from control_plane.component_base import configfile, flags
 from control_plane.component_base.flag_tables import kubelet as command_line
 from control_plane.node.kubelet import config, cpuset
@@ -159,6 +159,20 @@ def _apply_reserved_system_cpus(merged_config: config.KubeletConfiguration) -> c
     return msgspec.structs.replace(merged_config, kube_reserved=kube_reserved, system_reserved=system)
 
 
+def _with_whole_millicores(reservation: dict[str, str]) -> dict[str, str]:
+    """Rounds a reservation's CPU to the nearest millicore, which is what the scheduler counts.
+
+    Raises: UsageError.
+    """
+    try:
+        millicores = quantity.parse(reservation.get("cpu", "0")) * 1000
+    except ValueError as error:
+        raise flags.UsageError(f"kubelet: invalid reserved CPU {reservation['cpu']!r}: {error}") from error
+    if millicores.is_integer():
+        return reservation
+    return {**reservation, "cpu": f"{(2 * millicores + 1) // 2}m"}
+
+
 def _masked_flags(values: flags.Values) -> dict[str, str]:
     """Flags whose values may be secrets."""
     return {name: config.MASKED for name in ("manifest-url-header",) if values[name]}
@@ -179,6 +193,11 @@ def build_options(values: flags.Values) -> Options:
     ):
         text = "systemCgroups (--system-cgroups) cannot be / and needs cgroupRoot (--cgroup-root)"
         raise flags.UsageError(f"kubelet: {text}")
+    merged_config = msgspec.structs.replace(
+        merged_config,
+        kube_reserved=_with_whole_millicores(merged_config.kube_reserved),
+        system_reserved=_with_whole_millicores(merged_config.system_reserved),
+    )
     merged_config = _apply_reserved_system_cpus(merged_config)
     providers, bin_dir = (
         values.get_string(f"image-credential-provider-{name}") for name in ("config", "bin-dir")

@@ -76,20 +76,21 @@ class _InitPlan(msgspec.Struct, frozen=True, kw_only=True):
     kill: tuple[Kill, ...] = ()
 
 
-def pod_sandbox_changed(pod: v1.Pod, status: PodRuntimeStatus) -> tuple[bool, int, str]:
-    """Returns whether a new sandbox is needed, the attempt number to use and the current sandbox ID."""
+def pod_sandbox_changed(pod: v1.Pod, status: PodRuntimeStatus) -> tuple[str, int, str]:
+    """Returns why a new sandbox is needed, if it is, the attempt number to use and the current sandbox ID."""
     if not status.sandboxes:
-        return True, 0, ""
+        return "no pod sandbox exists", 0, ""
     newest_sandbox: SandboxStatus = status.sandboxes[0]
     next_attempt = max(sandbox.attempt for sandbox in status.sandboxes) + 1
-    ready_count = sum(sandbox.ready for sandbox in status.sandboxes)
-    if ready_count > 1 or not newest_sandbox.ready:
-        return True, next_attempt, newest_sandbox.id
+    if sum(sandbox.ready for sandbox in status.sandboxes) > 1:
+        return "multiple pod sandboxes are ready and need to be reconciled", next_attempt, newest_sandbox.id
+    if not newest_sandbox.ready:
+        return "pod sandbox is not ready", next_attempt, newest_sandbox.id
     if newest_sandbox.host_network != pod_util.is_host_network(pod):
-        return True, next_attempt, ""
+        return "network namespace mode changed and sandbox needs to be recreated", next_attempt, ""
     if not newest_sandbox.host_network and not newest_sandbox.ips:
-        return True, next_attempt, newest_sandbox.id
-    return False, newest_sandbox.attempt, newest_sandbox.id
+        return "pod sandbox has no IP address", next_attempt, newest_sandbox.id
+    return "", newest_sandbox.attempt, newest_sandbox.id
 
 
 def should_restart(pod: v1.Pod, container: v1.Container, status: ContainerStatus | None) -> bool:
@@ -271,14 +272,13 @@ def _plan_init_containers(
             to_start += [container["name"]] if start else []
 
     container, current_status = inits[last_created], latest_statuses[last_created]
-    if last_created < 0 or _has_active_main_container(pod, status):
+    if last_created < 0 or was_initialized:
         outcome = "done"
     elif pod_util.is_sidecar(container):
-        # Main containers that have all exited wait for the last sidecar, as they did at first.
         outcome = (
             "done" if current_status and _has_sidecar_started(container, current_status, health) else "wait"
         )
-    elif was_initialized or current_status is None:
+    elif current_status is None:
         outcome = "done"
     else:
         outcome = _classify_init_container(pod, container, current_status)
@@ -295,17 +295,6 @@ def _plan_init_containers(
         initialized=outcome == "done" and last_created == last_index,
         start=tuple(to_start),
         kill=tuple(to_kill),
-    )
-
-
-def _has_active_main_container(pod: v1.Pod, status: PodRuntimeStatus) -> bool:
-    main_statuses = (
-        status.find_container_in_sandbox(status.sandboxes[0].id, main_container["name"])
-        for main_container in pod_util.containers(pod)
-    )
-    return any(
-        current_status is not None and current_status.state in (State.CREATED, State.RUNNING)
-        for current_status in main_statuses
     )
 
 

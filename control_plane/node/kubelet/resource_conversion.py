@@ -18,6 +18,8 @@ MIN_SHARES: Final = 2
 MAX_SHARES: Final = 262_144
 QUOTA_PERIOD: Final = 100_000
 MIN_QUOTA: Final = 1_000
+#: Removes ``memory_high``. It is systemd's value for infinity.
+UNLIMITED: Final = (1 << 64) - 1
 _MANY_CONTAINERS: Final = 16
 
 type Amounts = Mapping[str, Fraction]
@@ -36,6 +38,7 @@ class CgroupLimits(msgspec.Struct, frozen=True, kw_only=True):
     pids: int | None = None
     memory_min: int | None = None
     memory_low: int | None = None
+    memory_high: int | None = None
     huge_pages: Mapping[int, int] | None = None
 
 

@@ -22,6 +22,7 @@ from control_plane.node.kubelet.cri.proto import api_pb2 as cri
 
 #: A range's length is a multiple of this, which covers all 16-bit file owners.
 ID_RANGE_UNIT: Final = 65536
+_INVALID_ID: Final = (1 << 32) - 1
 _USER: Final = "kubelet"
 _FILE: Final = "userns"
 
@@ -145,6 +146,8 @@ def split_id_ranges(text: str, length: int, max_pods: int) -> range:
         problem = f"must begin at a multiple of {length}, not at {first_id}"
     elif count % length:
         problem = f"must be a multiple of {length} long, not {count}"
+    elif first_id + count > _INVALID_ID:
+        problem = f"must end below {_INVALID_ID}, which the kernel cannot map"
     elif count // length < max_pods:
         problem = f"are not enough for {max_pods} pods: {count}"
     if problem:

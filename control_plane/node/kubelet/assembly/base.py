@@ -125,7 +125,9 @@ def build_base_dependencies(host: Host, client: rest.Client | None, group: async
         static=sources,
         mirrors=MirrorClient(client, options.node_name, cached_node),
         workers=workers,
-        report=event_reporter.Reporter(api.recorder if api else None, options.node_name),
+        report=event_reporter.Reporter(
+            api.recorder if api else None, options.node_name, own_node=cached_node
+        ),
         node_changed=node_changed,
         health=RuntimeHealth(runtime, host.identity.version, clock, on_health_changed, cached_node),
         cache=RuntimeCache(

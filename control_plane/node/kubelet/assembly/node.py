@@ -116,9 +116,12 @@ class Node(msgspec.Struct, frozen=True, kw_only=True):
     async def _check_taints_and_affinity(self, pod: v1.Pod) -> admission.Rejection | None:
         """Checks taints and node affinity. A mismatch rereads the Node, whose cached labels may be stale."""
         api, options = self.base.api, self.base.host.options
-        if api is not None and not pod_util.is_static(pod) and self.base.cached_node() is None:
-            # At startup, pods can arrive before the Node does.
-            await api.informers.node.wait_for_sync()
+        # At startup, pods can arrive before the Node does, or before it is registered again.
+        while api is not None and not pod_util.is_static(pod) and self.base.cached_node() is None:
+            worker = self.base.workers.get(meta.uid_of(pod))
+            if worker is not None and worker.is_terminating:
+                return None
+            await self.base.host.clock.sleep(_POLL_SECONDS)
         labels = status.default_labels(self.base.host.machine, options.node_name) | options.node_labels
         node: v1.Node = self.base.cached_node() or {"metadata": {"name": options.node_name, "labels": labels}}
         mismatch = admission.check_node_affinity(pod, node)

@@ -105,9 +105,11 @@ def _check_sysctls(pod: v1.Pod, unsafe_sysctls: Sequence[str]) -> Rejection | No
         ):
             problem = "not allowlisted"
         elif spec.get("hostNetwork") and name.startswith("net."):
-            problem = "not allowed with host net enabled"
+            problem = "not allowed with host Net enabled"
         elif spec.get("hostIPC") and name.startswith(_IPC_SYSCTLS):
-            problem = "not allowed with host ipc enabled"
+            problem = "not allowed with host IPC enabled"
+        elif spec.get("hostUsers") is not False and name.startswith("user."):
+            problem = "not allowed with host User enabled"
         if problem:
             return "SysctlForbidden", f'forbidden sysctl: "{name}" {problem}'
     return None

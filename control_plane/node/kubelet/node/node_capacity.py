@@ -15,7 +15,7 @@ def compute_capacity(inputs: NodeStatusInput) -> dict[str, str]:
     return {
         "cpu": str(inputs.machine.cpus),
         "memory": f"{inputs.machine.memory // 1024}Ki",
-        **({} if storage is None else {"ephemeral-storage": f"{storage // 1024}Ki"}),
+        **({} if storage is None else {"ephemeral-storage": quantity.render(Fraction(storage))}),
         **{
             name: quantity.render(Fraction(amount), quantity.Format.BINARY_SI)
             for name, amount in inputs.machine.huge_pages.items()
@@ -64,6 +64,8 @@ def allocatable(inputs: NodeStatusInput) -> dict[str, str]:
             if name == "cpu" and remaining_amount * 1000 % 1000
             else str(int(remaining_amount))
         )
-        if name in ("memory", "ephemeral-storage") and int(remaining_amount) % 1024 == 0:
+        if name == "ephemeral-storage":
+            result[name] = quantity.render(Fraction(int(remaining_amount)))
+        elif name == "memory" and int(remaining_amount) % 1024 == 0:
             result[name] = f"{int(remaining_amount) // 1024}Ki"
     return result | {name: str(healthy_count) for name, (_, healthy_count) in inputs.devices.items()}

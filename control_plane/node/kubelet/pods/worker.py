@@ -407,9 +407,12 @@ class PodWorker:
             services.report_warnings(pod, context)
         self._plan_progress = PlanProgress(plan, services.runtime_cache.get(self.uid))
         try:
-            return await services.runtime_manager.apply(pod, plan, context, self._plan_progress.result)
+            outcome = await services.runtime_manager.apply(pod, plan, context, self._plan_progress.result)
         finally:
             self._plan_progress = None
+        if context is not None:
+            services.report_missing_pull_secrets(pod, context, outcome)
+        return outcome
 
     async def _prepare_pod_context(
         self, pod: v1.Pod

@@ -176,7 +176,7 @@ class PodServices:
         resolver, warnings = dns.pod_dns_config_with_warnings(
             pod, self._host_resolver(), self._config.cluster_dns, self._node_info.cluster_domain
         )
-        pull_secrets, pull_secret_warnings = _select_pull_secrets(pod, objects)
+        pull_secrets, missing_secrets, pull_secret_warnings = _select_pull_secrets(pod, objects)
 
         async def reread_api_objects() -> containers.ApiObjects:
             services = (
@@ -192,6 +192,7 @@ class PodServices:
             volume_groups=self.references.volume_supplemental_groups(uid),
             resolver=resolver,
             warnings=(*warnings, *pull_secret_warnings),
+            missing_pull_secrets=missing_secrets,
             cgroup_parent=parent,
             pod_dir=self.volumes.pod_dir(uid),
             runtime_handler=handler,
@@ -204,6 +205,14 @@ class PodServices:
             self.record_event(pod, "Warning", reason, message, "")
             if reason == "MissingClusterDNS":
                 self._record_node_event("Warning", reason, dns.MISSING_CLUSTER_DNS)
+
+    def report_missing_pull_secrets(
+        self, pod: v1.Pod, context: containers.PodContext, outcome: manager.SyncResult
+    ) -> None:
+        names = ", ".join(context.missing_pull_secrets)
+        if names and any(reason == "ErrImagePull" for reason, _ in outcome.waiting.values()):
+            warning = _pull_secret_warning(f"Unable to retrieve some image pull secrets ({names})")
+            self.record_event(pod, "Warning", *warning, "")
 
     def has_recursive_read_only(self, pod: v1.Pod) -> bool:
         """Whether the pod's runtime handler supports recursive read-only mounts."""
@@ -282,6 +291,10 @@ class PodServices:
         if self._node_info.tiered_memory:
             memory_min, memory_low = memory_qos.pod_memory_protection(pod)
             limits = msgspec.structs.replace(limits, memory_min=memory_min, memory_low=memory_low)
+        if self.cgroup_manager.v2 and "memory" in node_resources.pod_level_limits(pod):
+            factor = self._node_info.throttling
+            memory_high = max(memory_qos.pod_memory_high(target, factor) for target in (pod, before or pod))
+            limits = msgspec.structs.replace(limits, memory_high=memory_high)
         name = cgroups.pod_cgroup_name(pod)
         if limits.memory and self.cgroup_manager.memory_usage_above_limit(name, limits.memory):
             # Keep the current limit. ``check_memory_limit`` reports this as a resize error.
@@ -334,8 +347,8 @@ class PodServices:
 
 def _select_pull_secrets(
     pod: v1.Pod, objects: Mapping[tuple[str, str], meta.Object | None]
-) -> tuple[tuple[meta.Object, ...], list[tuple[str, str]]]:
-    """Returns a pod's usable image pull secrets, and Warning reasons and messages about the others."""
+) -> tuple[tuple[meta.Object, ...], tuple[str, ...], list[tuple[str, str]]]:
+    """Returns a pod's usable image pull secrets, the names of the missing ones, and warnings."""
     entries = pod_util.spec_of(pod).get("imagePullSecrets") or ()
     secrets, missing, too_large, size = [], [], [], 0
     for name in dict.fromkeys(entry["name"] for entry in entries if entry.get("name")):
@@ -349,11 +362,10 @@ def _select_pull_secrets(
             too_large.append(name)
         else:
             secrets.append(secret)
-    texts = [f"Unable to retrieve some image pull secrets ({', '.join(missing)})"] if missing else []
-    if too_large:
-        limit = kubelet_limits.PULL_SECRET_BYTES >> 20
-        texts.append(f"Ignoring the image pull secrets beyond the first {limit} MiB ({', '.join(too_large)})")
-    return tuple(secrets), [
-        ("FailedToRetrieveImagePullSecret", f"{text}; attempting to pull the image may not succeed.")
-        for text in texts
-    ]
+    limit = kubelet_limits.PULL_SECRET_BYTES >> 20
+    text = f"Ignoring the image pull secrets beyond the first {limit} MiB ({', '.join(too_large)})"
+    return tuple(secrets), tuple(missing), [_pull_secret_warning(text)] if too_large else []
+
+
+def _pull_secret_warning(problem: str) -> tuple[str, str]:
+    return "FailedToRetrieveImagePullSecret", f"{problem}; attempting to pull the image may not succeed."

@@ -84,10 +84,14 @@ def _v2_control_values(limits: resource_conversion.CgroupLimits) -> list[tuple[s
         values.append(("memory.max", str(limits.memory)))
     if limits.pids:
         values.append(("pids.max", str(limits.pids)))
-    for file, amount in (("memory.min", limits.memory_min), ("memory.low", limits.memory_low)):
-        if amount is not None:
-            values.append((file, str(amount)))
+    for name, amount in _memory_qos_values(limits).items():
+        values.append((f"memory.{name}", "max" if amount == resource_conversion.UNLIMITED else str(amount)))
     return values
+
+
+def _memory_qos_values(limits: resource_conversion.CgroupLimits) -> dict[str, int]:
+    amounts = {"min": limits.memory_min, "low": limits.memory_low, "high": limits.memory_high}
+    return {name: amount for name, amount in amounts.items() if amount is not None}
 
 
 class Memory(msgspec.Struct, frozen=True):
@@ -213,10 +217,8 @@ class CgroupManager:
             properties["MemoryMax" if self._is_v2 else "MemoryLimit"] = limits.memory
         if limits.pids:
             properties["TasksMax"] = limits.pids
-        if self._is_v2 and limits.memory_min is not None:
-            properties["MemoryMin"] = limits.memory_min
-        if self._is_v2 and limits.memory_low is not None:
-            properties["MemoryLow"] = limits.memory_low
+        if self._is_v2:
+            properties |= {f"Memory{key.title()}": value for key, value in _memory_qos_values(limits).items()}
         if self._systemd_client is None:
             raise CgroupError("the systemd cgroup driver needs a running systemd")
         await self._systemd_client.start_slice(self._slice_name(name), properties)
@@ -277,6 +279,15 @@ class CgroupManager:
         for name in (("kubepods",), ("kubepods", "burstable"), ("kubepods", "besteffort")):
             cpu_shares = resource_conversion.MIN_SHARES if name[-1] == "besteffort" else None
             await self.ensure(name, resource_conversion.CgroupLimits(cpu_shares=cpu_shares))
+
+    async def clear_memory_protection(self) -> None:
+        """Removes what the policy TieredReservation has left. A parent's protection caps its children's.
+
+        Raises: CgroupError.
+        """
+        for name in (("kubepods",), ("kubepods", "burstable")):
+            if {self.file(name, "memory", file).strip() for file in ("memory.min", "memory.low")} - {"", "0"}:
+                await self.ensure(name, resource_conversion.CgroupLimits(memory_min=0, memory_low=0))
 
     async def update_qos_cgroup(self, name: CgroupName, limits: resource_conversion.CgroupLimits) -> None:
         """Updates a QoS cgroup if its limits have changed."""

@@ -74,6 +74,7 @@ class PodContext(msgspec.Struct, frozen=True, kw_only=True):
 
     ``reread`` returns the current ``services`` and ``lookup``, which can change during an image pull.
     ``warnings`` are the reasons and messages of the events to record when something is started.
+    ``missing_pull_secrets`` are reported only if a pull fails.
     """
 
     facts: downward_api.DownwardApiValues
@@ -81,6 +82,7 @@ class PodContext(msgspec.Struct, frozen=True, kw_only=True):
     lookup: Mapping[tuple[str, str], meta.Object | None] = {}
     reread: Callable[[], Awaitable[ApiObjects]] | None = None
     warnings: tuple[tuple[str, str], ...] = ()
+    missing_pull_secrets: tuple[str, ...] = ()
     volume_groups: tuple[int, ...] = ()
     pull_secrets: tuple[meta.Object, ...]
     volumes: Mapping[str, volume_manager.MountedVolume]

@@ -61,12 +61,10 @@ def resolve_port(port: int | str, container: v1.Container) -> int:
     """
     if isinstance(port, int):
         return port
-    if str(port).isdigit():
-        return int(port)
     for entry in container.get("ports") or ():
         if entry.get("name") == port:
             return int(entry["containerPort"])
-    raise ActionErrored(f'strconv.Atoi: parsing "{port}": invalid syntax')
+    raise ActionErrored(f'port "{port}" not found')
 
 
 def insecure_tls_context() -> ssl.SSLContext:

@@ -45,7 +45,7 @@ _DEBUGGING: Final = frozenset((*_STREAMS, "run", "logs", "containerLogs", "runni
 #: It controls these too, but they then do not exist.
 _CONFIGURATION_PAGES: Final = frozenset(("configz", "flagz", "statusz"))
 #: The only method of some endpoints.
-_METHODS: Final = dict.fromkeys(("pods", "runningpods", "containerLogs"), "GET") | dict.fromkeys(
+_METHODS: Final = dict.fromkeys(("pods", "runningpods", "containerLogs", "logs"), "GET") | dict.fromkeys(
     ("run", "checkpoint"), "POST"
 )
 _HEALTH_CHECKS: Final = ("ping", "log", "syncloop")

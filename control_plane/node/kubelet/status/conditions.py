@@ -34,7 +34,12 @@ def pod_conditions(
         if pod_util.is_sidecar(container) and not status["ready"]
     ]
     unready_names += [status["name"] for status in containers if not status["ready"]]
-    needs_sandbox, _, _ = pod_actions.pod_sandbox_changed(pod, inputs.runtime)
+    sandbox_problem, _, _ = pod_actions.pod_sandbox_changed(pod, inputs.runtime)
+    sandbox_condition: v1.PodCondition = (
+        {"status": "False", "reason": "PodSandboxNotReady", "message": sandbox_problem}
+        if sandbox_problem
+        else {"status": "True"}
+    )
     if phase == "Succeeded":
         completed_condition: v1.PodCondition = {"status": "False", "reason": "PodCompleted"}
         ready_condition = containers_ready = completed_condition
@@ -52,7 +57,7 @@ def pod_conditions(
         ready_condition = containers_ready if unready_names else _readiness_gates_condition(pod)
         initialized_condition = _initialized_condition(inputs, containers, inits)
     desired_conditions: list[v1.PodCondition] = [
-        {"type": "PodReadyToStartContainers", "status": "False" if needs_sandbox else "True"},
+        {"type": "PodReadyToStartContainers", **sandbox_condition},
         {"type": "Initialized", **initialized_condition},
         {"type": "Ready", **ready_condition},
         {"type": "ContainersReady", **containers_ready},

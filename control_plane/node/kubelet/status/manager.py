@@ -298,6 +298,9 @@ class StatusManager:
             return True
         status, name, namespace = entry.status, meta.name_of(api_pod), meta.namespace_of(api_pod)
         patch = build_status_patch(entry.api_status, status)
+        if pod_util.is_static(entry.pod):
+            # It is immutable, and an older mirror pod can have got another class from older defaults.
+            patch.pop("qosClass", None)
         try:
             if patch:
                 response: v1.Pod = await self._client.patch(

@@ -8,6 +8,7 @@ import stat
 from collections.abc import Callable
 from typing import Final
 
+from control_plane.lib.go_quote import go_quote
 from control_plane.node.kubelet.volumes.payload import VolumeError
 
 _CHECKS: Final[dict[str, tuple[Callable[[int], bool], str]]] = {
@@ -19,6 +20,7 @@ _CHECKS: Final[dict[str, tuple[Callable[[int], bool], str]]] = {
     "CharDevice": (stat.S_ISCHR, "character device"),
     "BlockDevice": (stat.S_ISBLK, "block device"),
 }
+_UNKNOWN_TYPE: Final = "only recognise file, directory, socket, block device and character device"
 
 
 def has_backsteps(path: str) -> bool:
@@ -45,9 +47,18 @@ def ensure_path_type(path: str, kind: str) -> None:
             except OSError as error:
                 raise VolumeError(f"open {path}: {str(error.strerror).lower()}") from error
     has_type, type_description = _CHECKS[kind]
+    mismatch = f"{path} is not a {type_description}"
     try:
         mode = os.stat(path).st_mode
-    except OSError:
-        mode = 0
-    if not has_type(mode):
-        raise VolumeError(f"hostPath type check failed: {path} is not a {type_description}")
+    except FileNotFoundError:
+        cause = f"path {go_quote(path)} does not exist"
+    except OSError as error:
+        cause = f"stat {path}: {str(error.strerror).lower()}"
+    else:
+        if has_type(mode):
+            return
+        for actual_kind, (matches, _) in _CHECKS.items():
+            if matches(mode):
+                raise VolumeError(f"hostPath type check failed: {mismatch}, it's a {actual_kind}")
+        cause = _UNKNOWN_TYPE
+    raise VolumeError(f"hostPath type check failed, {mismatch}, unable to determine its type: {cause}")

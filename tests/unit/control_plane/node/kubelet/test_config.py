@@ -204,7 +204,7 @@ def test_every_config_key_can_be_set_by_flag(tmp_path: Path) -> None:
         f"--config={tmp_path}/config.yaml",
         f"--config-dir={directory}",
         "--eviction-hard=memory.available<200Mi,nodefs.available<10%",
-        "--kube-reserved=cpu=100m",
+        "--kube-reserved=cpu=99500u",
         "--authentication-token-webhook-cache-ttl=1m",
         "--reserved-memory=0:memory=1Gi,hugepages-2Mi=4Mi",
     ]
@@ -240,6 +240,7 @@ def test_manifest_url_headers_are_hidden_from_configz_and_errors() -> None:
         ("--runonce", "kubelet: flags: runOnce: True is not supported by KubeForge"),
         ("--read-only-port=65536", "kubelet: flags: readOnlyPort: 65536 must be between 0 and 65535"),
         ("--eviction-hard=memory.available=5%", "is not of the form NAME<VALUE"),
+        ("--system-reserved=cpu=lots", "invalid reserved CPU 'lots'"),
         ("--reserved-memory=x:memory=1Gi", "'x' is not a NUMA node number"),
         ("--feature-gates=NodeSwop=true", "there is no such feature (did you mean NodeSwap?)"),
         ("--system-cgroups=/system", "cannot be / and needs cgroupRoot (--cgroup-root)"),

@@ -307,12 +307,7 @@ def test_pod_that_never_restarts_gets_a_new_sandbox_only_if_no_container_has_run
     assert (plan.create_sandbox, plan.init_to_start + plan.to_start) == (bool(expected), expected)
 
 
-def test_an_exited_main_container_waits_for_its_restarted_sidecar() -> None:
-    pod_object, status = (
-        pod(init=(STARTING_SIDE,)),
-        runtime_status(container("side"), container("a", State.EXITED, 1)),
-    )
-    assert pod_actions.compute_pod_actions(pod_object, status, NOTHING).is_empty
-    assert pod_actions.compute_pod_actions(
-        pod_object, status, pod_actions.ProbeResults({}, {"id-side": True})
-    ).to_start == ("a",)
+def test_main_container_restarts_without_waiting_for_a_restarting_sidecar() -> None:
+    found = runtime_status(container("a", State.EXITED, 1), container("side", State.EXITED, 1))
+    actions = pod_actions.compute_pod_actions(pod(init=(STARTING_SIDE,)), found, NOTHING)
+    assert (actions.init_to_start, actions.to_start) == (("side",), ("a",))

@@ -150,6 +150,8 @@ async def test_parent_cgroups_get_sum_of_pod_memory_protection(tmp_path: Path) -
     await manager.update_qos_cgroup(("kubepods",), limits)
     assert (tmp_path / "kubepods/memory.min").read_text() == str(1 << 20)
     assert (tmp_path / "kubepods/memory.low").read_text() == str(5 << 20)
+    await manager.clear_memory_protection()
+    assert [(tmp_path / f"kubepods/memory.{name}").read_text() for name in ("min", "low")] == ["0", "0"]
 
 
 def test_memory_high_is_a_multiple_of_the_machines_page_size(monkeypatch):

@@ -62,6 +62,7 @@ def test_id_ranges_come_from_subordinate_ids_of_kubelet_user() -> None:
         ("0: kubelet 100000 7208960\n", "begin at a multiple"),
         ("0: kubelet 0 7208960\n", "begin at a multiple"),
         ("0: kubelet 65536 7208961\n", "a multiple of 65536 long"),
+        ("0: kubelet 65536 4294901760\n", "must end below 4294967295"),
         ("0: kubelet 65536 65536\n", "not enough for 110 pods"),
     ],
 )

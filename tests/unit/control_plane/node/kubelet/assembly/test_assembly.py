@@ -12,6 +12,7 @@ from control_plane.client import rest
 from control_plane.client.config import ClientConfig
 from control_plane.component_base.flags import UsageError
 from control_plane.lib.clock import FakeClock
+from control_plane.node.kubelet import event_reporter
 from control_plane.node.kubelet.assembly import loops, parts
 from control_plane.node.kubelet.assembly import node as assembly_node
 from control_plane.node.kubelet.node import facts
@@ -90,6 +91,32 @@ async def test_pod_admission_sees_newly_added_node_label(tmp_path: Path, labels:
     assert node.admit(new_pod, []) is None
     refusal = await node.prepare(new_pod)
     assert (refusal and refusal[0]) == (None if labels else "NodeAffinity")
+
+
+async def test_pod_admission_waits_until_the_node_is_registered(tmp_path: Path) -> None:
+    nodes: dict[str, Any] = {}
+    api = SimpleNamespace(informers=SimpleNamespace(node=SimpleNamespace(lister=nodes)))
+    test_host, new_pod = make_host(tmp_path), pod("p", 0, "1m")
+    new_pod["spec"]["nodeSelector"] = {"disk": "ssd"}
+    async with asyncio.TaskGroup() as group:
+        kubelet = parts.build_kubelet(test_host, None, group)
+        base = msgspec.structs.replace(kubelet.base, api=cast(Any, api))
+        admission = group.create_task(msgspec.structs.replace(kubelet.node, base=base).prepare(new_pod))
+        await cast(FakeClock, test_host.clock).advance(5)
+        assert not admission.done()
+        nodes["n"] = {"metadata": {"name": "n", "labels": {"disk": "ssd"}}}
+        await cast(FakeClock, test_host.clock).advance(5)
+    assert admission.result() is None
+
+
+async def test_node_events_refer_to_the_nodes_uid_once_it_is_known() -> None:
+    uids, nodes = list[str](), dict[str, Any]()
+    recorder: Any = SimpleNamespace(event=lambda subject, *_: uids.append(subject["metadata"]["uid"]))
+    reporter = event_reporter.Reporter(recorder, "n", own_node=lambda: nodes.get("n"))
+    reporter.node("Normal", "Starting", "")
+    nodes["n"] = {"metadata": {"name": "n", "uid": "u"}}
+    reporter.node("Normal", "NodeReady", "")
+    assert uids == ["n", "u"]
 
 
 async def test_unresponsive_runtime_does_not_block_node_status(

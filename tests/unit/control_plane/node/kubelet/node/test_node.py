@@ -50,7 +50,7 @@ def test_long_node_name_gets_valid_hostname_label(name: str) -> None:
 def test_allocatable_is_capacity_minus_reservations() -> None:
     allocatable = node_capacity.allocatable(status_input())
     assert (allocatable["cpu"], allocatable["memory"], allocatable["pods"]) == ("1900m", "4091904Ki", "110")
-    assert allocatable["ephemeral-storage"] == f"{9 * 2**20}Ki"
+    assert allocatable["ephemeral-storage"] == str(9 * 2**30)
 
 
 def test_reservation_exceeding_capacity_is_reported() -> None:
@@ -358,7 +358,15 @@ def test_unsafe_sysctls_must_be_allowed_by_kubelet(spec: dict[str, object], prob
     if not problem:
         shared = {**pod_object, "spec": {**pod_object["spec"], "hostNetwork": True}}
         rejection = admission.check(shared, None, [], {"cpu": "2"}, {}, ("net.core.*",))
-        assert rejection is not None and rejection[1].endswith("not allowed with host net enabled")
+        assert rejection is not None and rejection[1].endswith("not allowed with host Net enabled")
+
+
+@pytest.mark.parametrize("spec", [{}, {"hostUsers": True}, {"hostUsers": False}])
+def test_user_sysctls_require_a_user_namespace(spec: dict[str, bool]) -> None:
+    pod_object = pod()
+    pod_object["spec"] |= {"securityContext": {"sysctls": [{"name": "user.max_pid_namespaces"}]}, **spec}
+    rejection = admission.check(pod_object, None, [], {"cpu": "2"}, {}, ("user.*",))
+    assert (rejection is None) == (spec == {"hostUsers": False})
 
 
 def test_provider_id_is_set_on_node_registration() -> None:

@@ -3,12 +3,13 @@
 import asyncio
 from typing import Any
 
+import msgspec
 import pytest
 
 from control_plane.lib.clock import FakeClock
 from control_plane.node.kubelet import crash_loop_backoff, pod_util
 from control_plane.node.kubelet.pods import manager, references, static, worker
-from control_plane.node.kubelet.runtime import containers, probe_and_hook_actions
+from control_plane.node.kubelet.runtime import cgroups, containers, probe_and_hook_actions
 from tests.parity.kubelet.scenarios import TARGET, container
 from tests.unit.control_plane.node.kubelet.scripted_node import Node, fail, wait_until
 
@@ -102,7 +103,7 @@ async def test_probes_and_hooks_of_a_host_network_pod_go_to_the_node_ip(node, mo
     assert urls == {f"http://192.0.2.1:80/{path}" for path in ("probe", "start", "stop")}
 
 
-async def test_dns_and_pull_secret_problems_emit_pod_warning_events(node):
+async def test_dns_problems_emit_pod_warning_events(node):
     servers = [f"192.0.2.{number}" for number in range(1, 5)]
     pod = node.pod(dnsConfig={"nameservers": servers}, imagePullSecrets=[{"name": "a"}, {}, {"name": "b"}])
     async with node.kubelet() as pods:
@@ -111,9 +112,17 @@ async def test_dns_and_pull_secret_problems_emit_pod_warning_events(node):
     events = dict(node.events)
     assert events["MissingClusterDNS"] == f'pod: "p_d(uid-p)". {events["node MissingClusterDNS"]}'
     assert events["DNSConfigForming"].endswith("nameserver line is: 192.0.2.1 192.0.2.2 192.0.2.3")
-    assert events["FailedToRetrieveImagePullSecret"].startswith(
-        "Unable to retrieve some image pull secrets (a, b);"
-    )
+    assert "FailedToRetrieveImagePullSecret" not in events
+
+
+async def test_missing_pull_secrets_are_reported_when_a_pull_fails(node):
+    pod = node.pod(imagePullSecrets=[{"name": "a"}, {}, {"name": "b"}])
+    pod["spec"]["containers"][0]["imagePullPolicy"] = "Always"
+    node.before["PullImage"] = fail
+    async with node.kubelet() as pods:
+        pods.add_api_pod(pod)
+        message = await node.wait_for_event("FailedToRetrieveImagePullSecret")
+    assert message.startswith("Unable to retrieve some image pull secrets (a, b);")
 
 
 @pytest.mark.parametrize("fault", ["create-error", "stuck-created"])
@@ -412,3 +421,24 @@ def test_read_only_block_volume_gets_read_only_device_permissions():
     )
     (device,) = containers._block_devices({"volumeDevices": [{"name": "v", "devicePath": "/dev/v"}]}, context)
     assert device.permissions == "r"
+
+
+@pytest.mark.parametrize(
+    ("factor", "request_size", "expected"),
+    [(0.5, "2Mi", str(3 << 20)), (0.5, "4Mi", "max"), (None, "2Mi", "max")],
+)
+async def test_pod_level_memory_limit_throttles_the_pods_cgroup(
+    node, tmp_path, factor, request_size, expected
+):
+    pod = node.pod(resources={"requests": {"memory": request_size}, "limits": {"memory": "4Mi"}})
+    root = tmp_path / "cgroup"
+    for directory in (root, root / "kubepods", root / "kubepods/burstable"):
+        directory.mkdir()
+        for name in ("cgroup.controllers", "cgroup.subtree_control"):
+            (directory / name).write_text("memory")
+    async with node.kubelet() as pods:
+        services = pods._pod_services
+        services.cgroup_manager = cgroups.CgroupManager("cgroupfs", root=str(root))
+        services._node_info = msgspec.structs.replace(services._node_info, throttling=factor)
+        parent = await services.apply_cgroup_limits(pod)
+    assert (root / parent.lstrip("/") / "memory.high").read_text() == expected

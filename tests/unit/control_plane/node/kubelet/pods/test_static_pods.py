@@ -187,3 +187,12 @@ def test_pod_that_an_earlier_release_misread_is_read_as_upstream_reads_it(
 ) -> None:
     container = static.load(_with_container_fields(fields))["spec"]["containers"][0]
     assert container == {"name": "c", "image": "i", **expected}
+
+
+def test_static_pod_gets_pod_level_defaults_from_its_containers() -> None:
+    document = static.load(HEAD.encode())
+    document["spec"]["resources"] = {"requests": {"cpu": "1"}}
+    document["spec"]["containers"][0]["resources"] = {"limits": {"cpu": "1", "memory": "1Gi"}}
+    amounts = {"cpu": "1", "memory": "1Gi"}
+    pod = static.build_static_pod(document, "/m/a.yaml", "n")
+    assert pod["spec"]["resources"] == {"requests": amounts, "limits": amounts}

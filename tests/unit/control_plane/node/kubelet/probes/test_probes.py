@@ -188,7 +188,7 @@ async def test_probe_period_includes_probe_duration() -> None:
 
 
 @pytest.mark.parametrize(
-    ("port", "ips", "cause"), [("none", ("127.0.0.1",), "strconv.Atoi"), (1, (), "no IP")]
+    ("port", "ips", "cause"), [("none", ("127.0.0.1",), 'port "none" not found'), (1, (), "no IP")]
 )
 async def test_probe_with_unresolvable_address_or_port_does_not_fail_liveness(port, ips, cause) -> None:
     clock, events = FakeClock(), []

@@ -60,6 +60,8 @@ def test_pod_without_sandbox_is_pending_with_container_creating() -> None:
         "ContainersReady": "False",
         "PodScheduled": "True",
     }
+    condition = status["conditions"][0]
+    assert (condition["reason"], condition["message"]) == ("PodSandboxNotReady", "no pod sandbox exists")
     assert "podIP" not in status
 
 

@@ -118,3 +118,11 @@ async def test_terminal_phase_that_another_component_sets_is_not_reverted():
         api.write(phase="Failed", message="out of service")
 
     assert await run_status_manager(api, act) == {"phase": "Failed", "message": "out of service"}
+
+
+async def test_static_pod_leaves_the_qos_class_of_its_mirror_pod_alone():
+    api = Api(phase="Running", qosClass="Burstable")
+    api.pod["metadata"]["annotations"] = {"kubernetes.io/config.source": "file"}
+    status = {"phase": "Running", "qosClass": "Guaranteed"}
+    await run_status_manager(api, lambda manager: manager.set_pod_status(api.pod, status))
+    assert api.patches == 0

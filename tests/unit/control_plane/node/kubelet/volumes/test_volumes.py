@@ -175,9 +175,9 @@ def test_host_path_is_checked_or_created_according_to_type(tmp_path: Path) -> No
     host_path.ensure_path_type(str(tmp_path / "new"), "DirectoryOrCreate")
     host_path.ensure_path_type(str(tmp_path / "file"), "FileOrCreate")
     assert (tmp_path / "new").is_dir()
-    with pytest.raises(payload.VolumeError, match="is not a directory"):
+    with pytest.raises(payload.VolumeError, match="is not a directory, it's a File"):
         host_path.ensure_path_type(str(tmp_path / "file"), "Directory")
-    with pytest.raises(payload.VolumeError, match="is not a socket file"):
+    with pytest.raises(payload.VolumeError, match="is not a socket file, "):
         host_path.ensure_path_type(str(tmp_path / "absent"), "Socket")
     with pytest.raises(payload.VolumeError, match=r"must not contain '\.\.'"):
         host_path.ensure_path_type(f"{tmp_path}/new/../file", "")
