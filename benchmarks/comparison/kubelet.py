@@ -60,6 +60,7 @@ def run(side: Side, directory: Path) -> None:
         _hide_host_state(directory)
         config = Node(directory, runtime, server).config
         config |= {"cgroupRoot": cgroup, "imageGCHighThresholdPercent": 100, "maxPods": 250}
+        config["failCgroupV1"] = False  # Upstream's default is to exit on such a host.
         config["address"] = cluster.NODE_ADDRESS
         serving = server.authority.issue("kubelet", usage="server", addresses=(cluster.NODE_ADDRESS,))
         config["tlsCertFile"], config["tlsPrivateKeyFile"] = serving
