@@ -71,6 +71,10 @@ def _estimate_target_traversal(
     return None if target is None else Estimate(target.size.scaled(_STRING_COST_FACTOR), target.size)
 
 
+def _estimate_url_part(overload: str, target: Operand | None, args: Sequence[Operand]) -> Estimate | None:
+    return Estimate(ONE, None if target is None else target.size)
+
+
 def _estimate_replace(overload: str, target: Operand | None, args: Sequence[Operand]) -> Estimate | None:
     if target is None or len(args) < 2:
         return None
@@ -236,11 +240,13 @@ _NOMINAL_COST_FUNCTIONS: Final = (
     "error", "errored", "masked", "prefixLength", "family", "isUnspecified", "isLoopback",
     "isLinkLocalMulticast", "isLinkLocalUnicast", "isGlobalUnicast", "format.named", "sign", "asInteger",
     "isInteger", "asApproximateFloat", "isGreaterThan", "isLessThan", "compareTo", "add", "sub", "major",
-    "minor", "patch", "getScheme", "getHostname", "getHost", "getPort", "getEscapedPath", "getQuery",
+    "minor", "patch",
 )  # fmt: skip
+_URL_PART_FUNCTIONS: Final = ("getScheme", "getHostname", "getHost", "getPort", "getEscapedPath", "getQuery")
 RULES: Final[dict[str, Rule]] = {
     "check": _fixed_cost_rule(Range(350_000, 350_000)),
     **dict.fromkeys(_NOMINAL_COST_FUNCTIONS, _fixed_cost_rule(ONE)),
+    **dict.fromkeys(_URL_PART_FUNCTIONS, _estimate_url_part),
     **dict.fromkeys(("fieldSelector", "labelSelector"), _estimate_selector),
     **dict.fromkeys(("isSorted", "sum", "max", "min", "indexOf", "lastIndexOf"), _estimate_traversal),
     **dict.fromkeys(("url", "jsonpatch.escapeKey"), _argument_size_rule(_STRING_COST_FACTOR, with_size=True)),

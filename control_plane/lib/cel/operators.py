@@ -72,7 +72,8 @@ def _add_lists(left: list[Any], right: list[Any]) -> list[Any]:
         raise CostLimitExceeded
     if type(left) is SetList:
         seen = set(map(to_hashable, left))
-        return SetList([*left, *(item for item in right if to_hashable(item) not in seen)])
+        added_by_key = {to_hashable(item): item for item in right}
+        return SetList([*left, *(item for key, item in added_by_key.items() if key not in seen)])
     if type(left) is MapList:
         merged_by_key = {_map_list_key(item, left.keys): item for item in left}
         merged_by_key.update((_map_list_key(item, left.keys), item) for item in right)

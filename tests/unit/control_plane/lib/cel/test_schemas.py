@@ -76,6 +76,7 @@ def _environment(schema: dict[str, Any] = SCHEMA) -> Environment:
         "self.data == b'hi'",
         "type(self.port) == string ? self.port == 'http' : false",
         "self.tags == ['b', 'a'] && self.tags + ['a', 'c'] == ['c', 'a', 'b']",
+        "size(self.tags + ['c', 'c']) == 3",
         "self.rules + self.rules == self.rules",
         "self.labels.k == 'v' && 'k' in self.labels",
         "self.metadata.name == 'x' && self.nested.metadata.name == 'inner' && self.nested.kind == 'K'",
@@ -118,6 +119,12 @@ def test_value_of_wrong_type_gives_evaluation_error() -> None:
     [
         pytest.param({"a": {"type": "string", "maxLength": 10}}, "self.a == 'abc'", 3, id="short-literal"),
         pytest.param({"a": {"type": "string", "maxLength": 10}}, "self.a == self.a", 8, id="max-length"),
+        pytest.param(
+            {"a": {"type": "string", "maxLength": 10}},
+            "url(self.a).getHost().contains('a')",
+            11,
+            id="url-part",
+        ),
         pytest.param({"a": {"type": "string"}}, "self.a == self.a", 314577, id="any-string"),
         pytest.param(
             {"a": {"type": "array", "maxItems": 10, "items": {"type": "string", "maxLength": 10}}},
