@@ -17,7 +17,7 @@ from control_plane.api import errors
 from control_plane.api.endpoint_slices import usable_ports
 from control_plane.api.meta import Object
 from control_plane.apiserver import http, offloading
-from control_plane.apiserver.endpoints.connect import kubelet, links, streams, upstream
+from control_plane.apiserver.endpoints.connect import content_types, kubelet, links, streams, upstream
 from control_plane.apiserver.request import RequestContext
 from control_plane.apiserver.storage.interface import Store
 
@@ -324,7 +324,10 @@ async def _relay_response(
     ]
     if source.status in (204, 304) or request.method == "HEAD":
         return http.Response(source.status, b"", "", headers)
+    first_chunk = await content_types.add_if_missing(headers, source)
     stream = request.start(source.status, "", headers)
+    if first_chunk:
+        await stream.write(first_chunk)
     pacer = offloading.Pacer()
     while data := await source.read():
         for chunk in link_rewriter.rewrite_in_chunks(data) if link_rewriter else (data,):
