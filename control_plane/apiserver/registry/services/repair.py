@@ -65,8 +65,17 @@ class Repairer:
         ]
         existing_cidr = self._store.peek(cluster_ips.CIDR_PREFIX, "", DEFAULT_CIDR)
         if existing_cidr is not None:
-            if cidrs[:-1] == existing_cidr.decode()["spec"].get("cidrs"):
+            service_cidr = existing_cidr.decode()
+            stored_cidrs = service_cidr["spec"].get("cidrs") or []
+            if stored_cidrs == cidrs[:-1]:
                 await self._add_secondary_cidr(cidrs)
+            elif stored_cidrs != cidrs and not meta.is_deleting(service_cidr):
+                self._report(
+                    service_cidr,
+                    "KubernetesDefaultServiceCIDRInconsistent",
+                    f"The default ServiceCIDR [{' '.join(stored_cidrs)}] does not match "
+                    f"the controller flag configurations [{' '.join(cidrs)}]",
+                )
             return
         now = meta.format_time(self._service_lifecycle.clock.now())
         obj: Object = {

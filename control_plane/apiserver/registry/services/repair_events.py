@@ -29,12 +29,18 @@ _SOURCES: Final = {
         "networking.k8s.io/v1",
         "IPAddress",
     ),
+    "KubernetesDefaultServiceCIDR": (
+        "ServiceCIDRCheck",
+        "kubernetes-service-cidr-controller",
+        "networking.k8s.io/v1",
+        "ServiceCIDR",
+    ),
     "Port": ("PortAllocation", "portallocator-repair-controller", "v1", "Service"),
 }
 
 
 class Finding(NamedTuple):
-    """A problem with a Service or an IPAddress."""
+    """A problem with a Service, an IPAddress or a ServiceCIDR."""
 
     subject: Object
     reason: str

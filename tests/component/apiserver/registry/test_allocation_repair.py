@@ -95,3 +95,15 @@ async def test_restored_address_stays_shared_with_an_alias(api: Api) -> None:
     assert [event[1] for event in events(api)] == ["ClusterIPNotAllocated"]
     await api.delete("services", "a")
     assert await allocated_ips(api) == [ADDRESS]
+
+
+async def test_default_service_cidr_that_differs_from_the_flag_is_reported(api: Api) -> None:
+    async def widen(cidr: Object, revision: int) -> Object:
+        return {**cidr, "spec": {"cidrs": ["10.96.0.0/11"]}}
+
+    await api.store.update("servicecidrs", "", "kubernetes", widen)
+    for _ in range(2):
+        await api.registries.start()
+    ((name, reason, message),) = events(api)
+    assert (name, reason) == ("kubernetes", "KubernetesDefaultServiceCIDRInconsistent")
+    assert message.startswith("The default ServiceCIDR [10.96.0.0/11] does not match")
