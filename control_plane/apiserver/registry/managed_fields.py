@@ -135,10 +135,13 @@ class FieldManager:
             # A list item without its key cannot be owned, so ownership stays unchanged.
             owners, changed_fields = managed_fields.owners, fieldset.EMPTY
         except (RecursionError, errors.StatusError) as error:
-            # As upstream does, drop the managed fields rather than keep wrong ones or fail the write.
+            # As upstream does, keep the stored managed fields rather than fail the write.
             reason = "it is nested too deeply" if isinstance(error, RecursionError) else error
-            _LOG.warning("managed fields of %s are dropped: %s", meta.name_of(new), reason)
-            metadata.pop("managedFields", None)
+            _LOG.warning("managed fields of %s are not updated: %s", meta.name_of(new), reason)
+            if live is not None and live["metadata"].get("managedFields"):
+                metadata["managedFields"] = live["metadata"]["managedFields"]
+            else:
+                metadata.pop("managedFields", None)
             return
         if not changed_fields and owners == managed_fields.owners:
             if entries:
