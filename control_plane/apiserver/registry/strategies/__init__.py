@@ -17,6 +17,7 @@ from control_plane.apiserver.registry.strategies import (
     cluster,
     core,
     extension,
+    legacy_annotations,
     pods,
     scheduling,
     services,
@@ -60,6 +61,7 @@ def strategy_for(resource: scheme.Resource, *, event_ttl: int) -> Strategy:
             warnings=warnings.WARNINGS_BY_RESOURCE[key],
             status_warnings=warnings.STATUS_WARNINGS_BY_RESOURCE.get(key),
         )
+    strategy = legacy_annotations.with_annotations_dropped(key, strategy)
     return toleration_operators.with_operator_validation(key, kinds.with_shared_validation(key, strategy))
 
 

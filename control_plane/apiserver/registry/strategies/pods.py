@@ -135,6 +135,10 @@ def prepare_status_update(context: RequestContext, new: Object, old: Object) -> 
         changes["qosClass"] = old_status["qosClass"]
     if not status.get("observedGeneration") and old_status.get("observedGeneration"):
         changes["observedGeneration"] = old_status["observedGeneration"]
+    # Older clients drop the fields that they do not know.
+    for field in ("resourceClaimStatuses", "extendedResourceClaimStatus"):
+        if status.get(field) is None and old_status.get(field):
+            changes[field] = old_status[field]
     conditions = status.get("conditions") or ()
     if not all(condition.get("observedGeneration") for condition in conditions):
         changes["conditions"] = _with_observed_generations(conditions, old_status.get("conditions") or ())

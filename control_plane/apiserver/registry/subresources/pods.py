@@ -8,6 +8,7 @@ from control_plane.api.errors import FieldError, StatusError
 from control_plane.api.meta import GroupVersionKind, Object
 from control_plane.apiserver.registry.generic import GenericRegistry, copy_old_field
 from control_plane.apiserver.registry.interface import Reply, Validating
+from control_plane.apiserver.registry.strategies import legacy_annotations
 from control_plane.apiserver.registry.subresources.base import SUCCESS, BaseRegistry
 from control_plane.apiserver.registry.validation import (
     common,
@@ -64,7 +65,9 @@ def assign_pod_to_node(pod: Object, binding: Object, now: str) -> Object:
     if spec.get("schedulingGates"):
         text = f"pod {name} has non-empty .spec.schedulingGates"
         raise errors.conflict("pods/binding", name, text)
-    annotations = (binding.get("metadata") or {}).get("annotations")
+    annotations = legacy_annotations.without_legacy_keys(
+        (binding.get("metadata") or {}).get("annotations") or {}
+    )
     new_metadata = dict(metadata)
     if annotations:
         new_metadata["annotations"] = {**(metadata.get("annotations") or {}), **annotations}
