@@ -4,7 +4,6 @@ from control_plane.api import scheme
 from control_plane.apiserver.admission import chain, configuration, manifests, matching, objects, plugin
 from control_plane.apiserver.admission.plugin_order import (
     PLUGINS,
-    UNSUPPORTED,
     AdmissionOptions,
     PluginDependencies,
     enabled_plugin_names,
@@ -48,7 +47,7 @@ def build_admission(
 
     Raises: ValueError for an invalid plugin name, UsageError for an invalid file.
     """
-    configurations = configuration.load(options.admission_control_config_file, {*PLUGINS, *UNSUPPORTED})
+    configurations = configuration.load(options.admission_control_config_file, set(PLUGINS))
     parts = PluginDependencies(
         objects.Objects(store, clock),
         authorizer,

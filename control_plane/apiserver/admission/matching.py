@@ -30,18 +30,6 @@ _EXEMPT_RESOURCES = frozenset(
         "ValidatingWebhookConfiguration",
     )
 )
-#: Authentication and authorization reviews bypass webhooks and policies, because the cluster depends on them.
-#: Source: kubernetes/pkg/kubeapiserver/admission/exclusion.
-VIRTUAL_RESOURCES = frozenset(
-    (
-        ("authentication.k8s.io", "selfsubjectreviews"),
-        ("authentication.k8s.io", "tokenreviews"),
-        ("authorization.k8s.io", "localsubjectaccessreviews"),
-        ("authorization.k8s.io", "selfsubjectaccessreviews"),
-        ("authorization.k8s.io", "selfsubjectrulesreviews"),
-        ("authorization.k8s.io", "subjectaccessreviews"),
-    )
-)
 
 
 def is_exempt(attributes: AdmissionAttributes) -> bool:

@@ -113,7 +113,6 @@ PLUGINS: Mapping[str, Builder] = {
     "DefaultStorageClass": lambda parts: storage.DefaultStorageClass(parts.objects),
     "StorageObjectInUseProtection": lambda parts: storage.StorageObjectInUseProtection(),
     "PodGroupProtection": lambda parts: pod_groups.PodGroupProtection(),
-    "PodGroupWorkloadExists": lambda parts: pod_groups.PodGroupWorkloadExists(parts.objects),
     "OwnerReferencesPermissionEnforcement": lambda parts: (
         owner_references.OwnerReferencesPermissionEnforcement(parts.authorizer, parts.find_kind)
     ),
@@ -180,7 +179,6 @@ ON_BY_DEFAULT = frozenset(
         "NodeDeclaredFeatureValidator",
         "PersistentVolumeClaimResize",
         "PodGroupProtection",
-        "PodGroupWorkloadExists",
         "PodResizeValidator",
         "PodSecurity",
         "PodTopologyLabels",
@@ -194,27 +192,22 @@ ON_BY_DEFAULT = frozenset(
         "ValidatingAdmissionWebhook",
     )
 )
-#: Upstream has this plugin for a feature that no release enables yet.
-UNSUPPORTED = frozenset(("JobValidation",))
 
 
 def enabled_plugin_names(options: AdmissionOptions) -> list[str]:
     """Returns the names of the enabled plugins, in order.
 
-    Raises: ValueError for an unknown or unsupported name.
+    Raises: ValueError for an unknown name.
     """
-    known_names = {*PLUGINS, *UNSUPPORTED}
     for flag, names in (
         ("enable-admission-plugins", options.enable_admission_plugins),
         ("disable-admission-plugins", options.disable_admission_plugins),
     ):
         for name in names:
-            if name not in known_names:
-                suggestion = suggestions.closest_match(name, known_names)
+            if name not in PLUGINS:
+                suggestion = suggestions.closest_match(name, PLUGINS)
                 hint = f"; did you mean {suggestion}?" if suggestion else ""
                 raise ValueError(f'{flag} plugin "{name}" is unknown{hint}')
-            if flag.startswith("enable") and name in UNSUPPORTED:
-                raise ValueError(f'{flag} plugin "{name}" is not supported by this release')
     conflicting_names = sorted({*options.enable_admission_plugins} & {*options.disable_admission_plugins})
     if conflicting_names:
         raise ValueError(

@@ -359,6 +359,7 @@ def test_policy_audit_annotations_appear_in_audit_log(launch: Launcher) -> None:
     policies = Policies(server, "noted")
     name = policies.add_validating(
         {"expression": "object.data.size() == 0", "message": "not empty"},
+        {"expression": "false", "message": "never"},
         auditAnnotations=[
             {"key": "keys", "valueExpression": "object.data.map(k, k).join(' ')"},
             {"key": "nothing", "valueExpression": "null"},
@@ -373,12 +374,13 @@ def test_policy_audit_annotations_appear_in_audit_log(launch: Launcher) -> None:
     assert f"{name}/nothing" not in annotations
     assert json.loads(annotations["validation.policy.admission.k8s.io/validation_failure"]) == [
         {
-            "message": "not empty",
+            "message": message,
             "policy": name,
             "binding": name,
-            "expressionIndex": 0,
+            "expressionIndex": index,
             "validationActions": ["Audit"],
         }
+        for index, message in enumerate(("not empty", "never"))
     ]
 
 

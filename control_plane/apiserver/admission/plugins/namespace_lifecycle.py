@@ -30,7 +30,7 @@ class NamespaceLifecycle(plugin.Plugin):
         if target == _NAMESPACES:
             return operation == "DELETE"
         # Access reviews are not stored, so they are allowed in any namespace.
-        return operation in ("CREATE", "UPDATE") and target != _LOCAL_REVIEWS
+        return operation == "CREATE" and target != _LOCAL_REVIEWS
 
     async def mutate(self, attributes: AdmissionAttributes) -> None:
         if attributes.operation == "DELETE":
@@ -43,8 +43,6 @@ class NamespaceLifecycle(plugin.Plugin):
         namespace = await self._object_cache.get("namespaces", "", name)
         if namespace is None:
             raise errors.not_found("namespaces", name)
-        if attributes.operation != "CREATE":
-            return
         is_terminating = namespace["metadata"].get("deletionTimestamp") or (
             (namespace.get("status") or {}).get("phase") == "Terminating"
         )

@@ -10,7 +10,8 @@ from functools import partial
 
 from control_plane.api import errors
 from control_plane.api.meta import Object
-from control_plane.apiserver.admission import matching, plugin
+from control_plane.api.virtual_resources import VIRTUAL_RESOURCES
+from control_plane.apiserver.admission import plugin
 from control_plane.apiserver.admission.interface import AdmissionAttributes, Operation, Reinvocation
 from control_plane.apiserver.admission.policy import application, invocation, selection
 from control_plane.apiserver.admission.policy.definition import Binding, Policy
@@ -51,7 +52,7 @@ class MutatingAdmissionPolicy(plugin.Plugin):
 
     def is_mutating(self, target: plugin.Target, operation: Operation) -> bool:
         # A deletion has no object to mutate.
-        return operation != "DELETE" and (target.group, target.resource) not in matching.VIRTUAL_RESOURCES
+        return operation != "DELETE" and (target.group, target.resource) not in VIRTUAL_RESOURCES
 
     async def mutate(self, attributes: AdmissionAttributes) -> None:
         hooks = self._policy_source.hooks_for(attributes)

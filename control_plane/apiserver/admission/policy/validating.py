@@ -6,7 +6,9 @@ Source: k8s.io/apiserver/pkg/admission/plugin/policy/validating/dispatcher.go.
 import msgspec
 
 from control_plane.api import errors
-from control_plane.apiserver.admission import matching, plugin
+from control_plane.api.meta import Object
+from control_plane.api.virtual_resources import VIRTUAL_RESOURCES
+from control_plane.apiserver.admission import plugin
 from control_plane.apiserver.admission.interface import AdmissionAttributes, Operation
 from control_plane.apiserver.admission.policy import invocation, selection
 from control_plane.apiserver.admission.policy.definition import Binding, Policy
@@ -20,6 +22,7 @@ POLICIES = "validatingadmissionpolicies"
 BINDINGS = "validatingadmissionpolicybindings"
 FAILURE_ANNOTATION = "validation.policy.admission.k8s.io/validation_failure"
 _MAX_ANNOTATION = 10 * 1024
+_MAX_AUDITED_FAILURES = 50
 _CODES = {"Unauthorized": 401, "Forbidden": 403, "RequestEntityTooLarge": 413}
 
 
@@ -45,13 +48,14 @@ class ValidatingAdmissionPolicy(plugin.Plugin):
         self._authorizer = authorizer
 
     def is_validating(self, target: plugin.Target, operation: Operation) -> bool:
-        return (target.group, target.resource) not in matching.VIRTUAL_RESOURCES
+        return (target.group, target.resource) not in VIRTUAL_RESOURCES
 
     async def validate(self, attributes: AdmissionAttributes) -> None:
         hooks = self._policy_source.hooks_for(attributes)
         if not hooks:
             return
         denials: list[_Denial] = []
+        audited_failures: list[Object] = []
         invocations: invocation.Invocations | None = None
         for hook in hooks:
             audit_values: dict[str, list[str]] = {}
@@ -69,10 +73,13 @@ class ValidatingAdmissionPolicy(plugin.Plugin):
                 for policy_call in policy_calls:
                     assert invocations is not None
                     denials += await self._evaluate_policy(
-                        hook, binding, policy_call, invocations, attributes, audit_values
+                        hook, binding, policy_call, invocations, attributes, audit_values, audited_failures
                     )
             for key, values in audit_values.items():
                 call.add_audit_annotation(attributes, f"{hook.policy.name}/{key}", ", ".join(values))
+        if audited_failures:
+            failures_json = msgspec.json.encode(audited_failures[:_MAX_AUDITED_FAILURES]).decode()
+            call.add_audit_annotation(attributes, FAILURE_ANNOTATION, failures_json)
         if denials:
             raise _denial_error(attributes, denials[0])
 
@@ -84,6 +91,7 @@ class ValidatingAdmissionPolicy(plugin.Plugin):
         invocations: invocation.Invocations,
         attributes: AdmissionAttributes,
         audit_values: dict[str, list[str]],
+        audited_failures: list[Object],
     ) -> list[_Denial]:
         policy = hook.policy
         evaluator = invocation.get_evaluator(hook)
@@ -107,7 +115,7 @@ class ValidatingAdmissionPolicy(plugin.Plugin):
                         f"{decision.message}"
                     )
                 elif action == "Audit":
-                    _annotate_failure(attributes, binding, index, decision.message)
+                    audited_failures.append(_describe_failure(binding, index, decision.message))
         for annotation in result.annotations:
             if annotation.error:
                 denials.append(_Denial(policy, binding, annotation.error))
@@ -128,12 +136,11 @@ def _denial_error(attributes: AdmissionAttributes, denial: _Denial) -> errors.St
     return errors.StatusError(_CODES.get(reason, 422), reason, forbidden_error.message, details)
 
 
-def _annotate_failure(attributes: AdmissionAttributes, binding: Binding, index: int, message: str) -> None:
-    failure = {
+def _describe_failure(binding: Binding, index: int, message: str) -> Object:
+    return {
         "message": message,
         "policy": binding.policy,
         "binding": binding.name,
         "expressionIndex": index,
         "validationActions": list(binding.actions),
     }
-    call.add_audit_annotation(attributes, FAILURE_ANNOTATION, msgspec.json.encode([failure]).decode())

@@ -11,6 +11,7 @@ import msgspec
 
 from control_plane.api import errors, jsontext, patch, typecheck
 from control_plane.api.meta import Object
+from control_plane.api.virtual_resources import VIRTUAL_RESOURCES
 from control_plane.apiserver import offloading
 from control_plane.apiserver.admission import matching, plugin
 from control_plane.apiserver.admission.interface import AdmissionAttributes, Operation, Reinvocation
@@ -51,7 +52,7 @@ class MutatingAdmissionWebhook(plugin.Plugin):
         self._client_manager = clients
 
     def is_mutating(self, target: plugin.Target, operation: Operation) -> bool:
-        return (target.group, target.resource) not in matching.VIRTUAL_RESOURCES
+        return (target.group, target.resource) not in VIRTUAL_RESOURCES
 
     async def mutate(self, attributes: AdmissionAttributes) -> None:
         webhooks = self._webhook_source.webhooks_for(attributes)

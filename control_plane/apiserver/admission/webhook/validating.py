@@ -9,6 +9,7 @@ from typing import Any
 
 from control_plane.api import errors
 from control_plane.api.meta import GroupVersionKind
+from control_plane.api.virtual_resources import VIRTUAL_RESOURCES
 from control_plane.apiserver.admission import matching, plugin
 from control_plane.apiserver.admission.interface import AdmissionAttributes, Operation
 from control_plane.apiserver.admission.webhook import call, failure_policy, invocation
@@ -36,7 +37,7 @@ class ValidatingAdmissionWebhook(plugin.Plugin):
         self._client_manager = clients
 
     def is_validating(self, target: plugin.Target, operation: Operation) -> bool:
-        return (target.group, target.resource) not in matching.VIRTUAL_RESOURCES
+        return (target.group, target.resource) not in VIRTUAL_RESOURCES
 
     async def validate(self, attributes: AdmissionAttributes) -> None:
         webhooks = self._webhook_source.webhooks_for(attributes)

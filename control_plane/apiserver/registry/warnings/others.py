@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterator
 
 from control_plane.api import meta, quantity
 from control_plane.api.meta import Object
+from control_plane.api.virtual_resources import VIRTUAL_RESOURCES
 from control_plane.apiserver.registry.warnings import common, key_pairs, pods
 
 type Warnings = Callable[[Object, Object | None], list[str]]
@@ -331,6 +332,26 @@ def _with_warning_limit(check: Warnings) -> Warnings:
     return lambda obj, old: check(obj, old)[:_MAX_WARNINGS]
 
 
+def webhook_configuration_warnings(obj: Object, old: Object | None) -> list[str]:
+    return [
+        f"webhooks[{webhook_index}].rules[{rule_index}]: {name} is excluded from admission webhooks; "
+        "this rule will have no effect"
+        for webhook_index, webhook in enumerate(obj.get("webhooks") or ())
+        for rule_index, rule in enumerate(webhook.get("rules") or ())
+        for name in _virtual_resources_in(rule)
+    ]
+
+
+def _virtual_resources_in(rule: Object) -> Iterator[str]:
+    """Yields the virtual resources that a rule names. A rule with a wildcard is meant for others."""
+    groups, resources = (dict.fromkeys(rule.get(field) or ()) for field in ("apiGroups", "resources"))
+    if "*" in groups or "*" in resources:
+        return
+    virtual_groups = {group for group, _ in VIRTUAL_RESOURCES}
+    for group in filter(virtual_groups.__contains__, groups):
+        yield from (f"{name}.{group}" for name in resources if (group, name) in VIRTUAL_RESOURCES)
+
+
 _CHECKS: dict[tuple[str, str], Warnings] = {
     ("", "pods"): pods.pod_warnings,
     ("", "podtemplates"): pod_template_warnings,
@@ -357,6 +378,8 @@ _CHECKS: dict[tuple[str, str], Warnings] = {
     ("storage.k8s.io", "csidrivers"): csi_driver_warnings,
     ("node.k8s.io", "runtimeclasses"): runtime_class_warnings,
     ("resource.k8s.io", "resourceslices"): resource_slice_warnings,
+    ("admissionregistration.k8s.io", "mutatingwebhookconfigurations"): webhook_configuration_warnings,
+    ("admissionregistration.k8s.io", "validatingwebhookconfigurations"): webhook_configuration_warnings,
 }
 
 WARNINGS_BY_RESOURCE = {key: _with_warning_limit(check) for key, check in _CHECKS.items()}

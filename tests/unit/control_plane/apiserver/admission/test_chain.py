@@ -272,7 +272,6 @@ async def test_admission_chain_rejects_rbac_escalation(server: Server) -> None:
     ("enable", "disable", "text"),
     [
         (("NodeRestrictions",), (), "unknown; did you mean NodeRestriction"),
-        (("JobValidation",), (), "not supported"),
         (("Priority",), ("Priority",), "overlapped"),
     ],
 )

@@ -37,14 +37,6 @@ async def test_finalizer_of_a_cluster_trust_bundle_can_be_removed_without_attest
         await update("new")
 
 
-async def test_pod_group_cannot_reference_a_terminating_workload(server: Server) -> None:
-    metadata = {"name": "w", "namespace": "shop", "deletionTimestamp": "2026-01-01T00:00:00Z"}
-    server.store.put("workloads", {"metadata": metadata, "spec": {"podGroupTemplates": [{"name": "t"}]}})
-    group = {"metadata": {"name": "g"}, "spec": {"workloadRef": {"workloadName": "w", "templateName": "t"}}}
-    with pytest.raises(StatusError, match='Workload "w" is being deleted'):
-        await server.send("CREATE", "podgroups", group, group=SCHEDULING)
-
-
 async def test_priority_of_a_pod_group_must_match_its_class(server: Server) -> None:
     server.store.put("priorityclasses", {"metadata": {"name": "high"}, "value": 7})
 
