@@ -34,6 +34,7 @@ _FIELDS_BY_GATE: Final[dict[str, dict[str, str]]] = {
         "resource.v1.DeviceSubRequest": "derivedAttributes",
         "resource.v1.ExactDeviceRequest": "derivedAttributes",
     },
+    "DRADeviceCompatibilityGroups": {"resource.v1.DeviceCounterConsumption": "compatibilityGroups"},
     "DRAListTypeAttributes": {"resource.v1.DeviceAttribute": "bools ints strings versions"},
     "DRANodeAllocatableResources": {
         "core.v1.PodStatus": "nodeAllocatableResourceClaimStatuses",

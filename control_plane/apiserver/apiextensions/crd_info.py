@@ -5,7 +5,7 @@ from typing import Any
 
 import msgspec
 
-from control_plane.api import scheme
+from control_plane.api import meta, scheme
 from control_plane.api.meta import GroupVersionKind, Object
 from control_plane.apiserver.registry import version_order
 
@@ -190,7 +190,7 @@ def parse(obj: Object, source: bytes = b"") -> CrdInfo:
         conversion=conversion,
         preserve_unknown=bool(spec.get("preserveUnknownFields")),
         names_accepted=is_condition_true(obj, "NamesAccepted") or is_condition_true(obj, "Established"),
-        terminating=is_condition_true(obj, "Terminating"),
+        terminating=meta.is_deleting(obj) or is_condition_true(obj, "Terminating"),
         fingerprint=hashlib.blake2b(
             (source or msgspec.json.encode(spec)) + msgspec.json.encode(names, order="deterministic"),
             digest_size=32,

@@ -81,6 +81,7 @@ class TokenIssuer:
         spec["audiences"] = list(spec.get("audiences") or self._api_audiences)
         seconds = spec.get("expirationSeconds")
         seconds = spec["expirationSeconds"] = DEFAULT_EXPIRATION if seconds is None else int(seconds)
+        self._check_attestations(spec)
         self._check_expiration(seconds)
         metadata = {
             **(token_request.get("metadata") or {}),
@@ -167,6 +168,12 @@ class TokenIssuer:
                 "the namespace of the provided object does not match the namespace sent on the request"
             )
 
+    def _check_attestations(self, spec: Object) -> None:
+        if spec.get("attestations") and not _is_webhook_configuration(spec.get("boundObjectRef") or {}):
+            problem = "attestations may only be specified with a webhook bound object reference"
+            field_error = errors.field_invalid("spec.attestations", spec["attestations"], problem)
+            raise errors.invalid("TokenRequest", "", [field_error], "authentication.k8s.io")
+
     def _check_expiration(self, seconds: int) -> None:
         problem = ""
         if seconds < MIN_EXPIRATION:
@@ -184,7 +191,10 @@ class TokenIssuer:
         prefix = None if api_version.rpartition("/")[0] else _BOUND_KINDS.get(kind)
         if prefix is None:
             group_version = api_version if "/" in api_version else f"/{api_version}"
-            raise errors.bad_request(f"cannot bind token to object of type {group_version}, Kind={kind}")
+            message = f"cannot bind token to object of type {group_version}, Kind={kind}"
+            if _is_webhook_configuration(bound_object_ref):
+                message += " (feature gate APIServerWebhookAuthenticationToken is disabled)"
+            raise errors.bad_request(message)
         name = str(bound_object_ref.get("name") or "")
         if not name:
             raise errors.bad_request("Name parameter required.")
@@ -214,6 +224,11 @@ class TokenIssuer:
             node = await service_account.lookup_object(self._store, "minions", "", spec["nodeName"])
             result["node"] = {"name": spec["nodeName"]} if node is None else _object_reference(node.decode())
         return result
+
+
+def _is_webhook_configuration(reference: Object) -> bool:
+    kinds = ("MutatingWebhookConfiguration", "ValidatingWebhookConfiguration")
+    return reference.get("apiVersion") == "admissionregistration.k8s.io/v1" and reference.get("kind") in kinds
 
 
 def _object_reference(obj: Object) -> dict[str, str]:

@@ -155,10 +155,12 @@ class NodeAuthorizer:
         return ALLOW
 
     def _authorize_csi_node(self, node: str, attrs: Attributes) -> interface.Decision:
-        if attrs.verb not in ("get", "create", "update", "patch", "delete"):
-            return _no_opinion("can only get, create, update, patch, or delete a CSINode")
+        if attrs.subresource == "status":
+            return _no_opinion("CSINode status access requires CSIVolumeHealth feature")
         if attrs.subresource:
             return _no_opinion("cannot authorize CSINode subresources")
+        if attrs.verb not in ("get", "create", "update", "patch", "delete"):
+            return _no_opinion("can only get, create, update, patch, or delete a CSINode")
         if attrs.verb != "create" and attrs.name != node:
             return _no_opinion("can only access CSINode with the same name as the requesting node")
         return ALLOW

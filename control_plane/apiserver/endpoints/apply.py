@@ -58,7 +58,7 @@ async def build_transform(
             bodies.check_depth(merged_obj, old)
         if duplicate_messages and write_options.field_validation == "Strict":
             problem = yamltext.format_unmarshal_error(duplicate_messages)
-            raise errors.bad_request(f"error strict decoding YAML: error converting YAML to JSON: {problem}")
+            raise errors.bad_request(f"error strict decoding patch: error converting YAML to JSON: {problem}")
         if duplicate_messages and not has_warned:
             context.warnings += duplicate_messages
             has_warned = True

@@ -54,7 +54,6 @@ _RETURN_DELETED = frozenset(
         "resourceclaimtemplates",
         "resourceslices",
         "deviceclasses",
-        "devicetaintrules",
         "volumeattributesclasses",
         "namespaces",
     )

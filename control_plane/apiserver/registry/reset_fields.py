@@ -28,6 +28,7 @@ _EXCLUDED: Final[dict[tuple[str, str, str], FieldSet]] = {
     ("apps", "deployments", "status"): {"f:metadata": {"f:labels": LEAF}, "f:spec": LEAF},
     ("admissionregistration.k8s.io", "validatingadmissionpolicies", "status"): _SPEC_AND_METADATA,
     ("apiregistration.k8s.io", "apiservices", "status"): _SPEC_AND_METADATA,
+    ("certificates.k8s.io", "podcertificaterequests", "status"): _SPEC_AND_METADATA,
     ("flowcontrol.apiserver.k8s.io", "flowschemas", "status"): _SPEC_AND_METADATA,
     ("flowcontrol.apiserver.k8s.io", "prioritylevelconfigurations", "status"): _SPEC_AND_METADATA,
     ("networking.k8s.io", "servicecidrs", "status"): _SPEC_AND_METADATA,

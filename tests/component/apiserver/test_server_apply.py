@@ -203,7 +203,7 @@ def test_apply_conflicts_are_reported_per_manager(admin: Client, maps: str) -> N
             '{"apiVersion":"v1","kind":"ConfigMap","metadata":{"name":"m"},"data":{"a":"1","a":"2"}}',
             "&fieldValidation=Strict",
             400,
-            "error strict decoding YAML: error converting YAML to JSON: yaml: unmarshal errors:\n"
+            "error strict decoding patch: error converting YAML to JSON: yaml: unmarshal errors:\n"
             '  line 1: key "a" already set in map',
             id="duplicate",
         ),

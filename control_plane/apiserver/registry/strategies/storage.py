@@ -25,7 +25,11 @@ _MIGRATION = "storagemigration.k8s.io"
 
 def _resource_slice_selectable_fields(obj: Object) -> dict[str, str]:
     spec = obj.get("spec") or {}
-    return {"spec.nodeName": spec.get("nodeName") or "", "spec.driver": spec.get("driver") or ""}
+    return {
+        "spec.nodeName": spec.get("nodeName") or "",
+        "spec.driver": spec.get("driver") or "",
+        "spec.pool.name": (spec.get("pool") or {}).get("name") or "",
+    }
 
 
 def _prepare_volume_attachment_create(context: RequestContext, obj: Object) -> None:
@@ -124,7 +128,7 @@ STRATEGIES: dict[tuple[str, str], Strategy] = {
         validate_update=device_slices.validate_resource_slice_update,
         generation=True,
         fields=_resource_slice_selectable_fields,
-        field_names=frozenset(("spec.nodeName", "spec.driver")),
+        field_names=frozenset(("spec.nodeName", "spec.driver", "spec.pool.name")),
         field_error="field label not supported for resource.k8s.io/v1, Kind=ResourceSlice: {}",
     ),
     (_RESOURCE_GROUP, "deviceclasses"): Strategy(
@@ -139,6 +143,7 @@ STRATEGIES: dict[tuple[str, str], Strategy] = {
         validate=device_slices.validate_taint_rule,
         validate_update=lambda new, old: device_slices.validate_taint_rule(new),
         validate_status=device_slices.validate_taint_rule_status_update,
+        unconditional_update=False,
         generation=True,
         status_keeps=ALL_METADATA,
     ),
