@@ -173,7 +173,7 @@ def test_changing_device_taint_effect_resets_time_added(apiserver, namespace):
     create(apiserver, path, namespace, spec={"taint": {"key": "a", "effect": "None", "timeAdded": long_ago}})
     updated = apiserver.admin.merge_patch(f"{path}/{namespace}", {"spec": {"taint": {"effect": "NoExecute"}}})
     assert updated.json["spec"]["taint"]["timeAdded"] > long_ago
-    assert apiserver.admin.request("DELETE", f"{path}/{namespace}").json["kind"] == "DeviceTaintRule"
+    assert apiserver.admin.request("DELETE", f"{path}/{namespace}").json["kind"] == "Status"
 
 
 @pytest.mark.parametrize(

@@ -214,7 +214,7 @@ def test_fuzzed_client_managed_fields_cause_no_internal_error(entries: Any) -> N
     run(check())
 
 
-def test_too_deeply_nested_object_is_rejected_or_has_no_managed_fields() -> None:
+def test_too_deeply_nested_object_is_rejected_or_keeps_its_managed_fields() -> None:
     free = {"type": "object", "x-kubernetes-preserve-unknown-fields": True}
     object_type = schema.from_openapi({"type": "object", "properties": {"spec": free}})
     deep: dict[str, Any] = {}
@@ -231,7 +231,7 @@ def test_too_deeply_nested_object_is_rejected_or_has_no_managed_fields() -> None
             await fields.apply(live, {**custom_object({}), "spec": deep}, "m2", False)
         new = {**custom_object({}), "spec": deep}
         await fields.update(live, new, "m2")
-        assert "managedFields" not in new["metadata"]
+        assert new["metadata"]["managedFields"] == live["metadata"]["managedFields"]
 
     run(check())
 
