@@ -202,11 +202,6 @@ ResourceClaims and volumes:
     reason: Only such a mount can keep the pod from starting.
 
 Controllers and scheduler:
-  - name: terminating-victims
-    kind: version
-    ours: Preemption leaves a victim alone if it is already terminating.
-    upstream: In 1.34, it marks that pod as preempted too.
-    reason: Upstream 1.36 skips such pods.
   - name: nominated-topology
     ours: A nominated pod counts for anti-affinity and spread constraints in its node's whole topology domain.
     upstream: It counts only when that node is checked, and sometimes not at all.
@@ -233,7 +228,7 @@ Controllers and scheduler:
     reason: The user learns why.
   - name: displaced-nomination
     ours: A pod always loses its nominated node when a pod with a higher priority is nominated for it.
-    upstream: Since 1.36, it keeps the nomination if all victims of the other pod are already terminating.
+    upstream: It keeps the nomination if all victims of the other pod are already terminating.
     reason: The pod can look for another node at once, instead of waiting for capacity that it will not get.
   - name: huge-quantities
     ours: A request above 4 PiB, or as many units or millicores, fits on no node, and a larger node counts as that size.
@@ -256,11 +251,6 @@ Controllers and scheduler:
     ours: After the next retry, a preemptor's message says that it waits for a terminating pod.
     upstream: Sometimes it keeps the message of the attempt that preempted.
     reason: The nominated node and the victims are the same.
-  - name: scheduler-messages
-    kind: cosmetic
-    ours: The scheduler's messages omit `no new claims to deallocate` and `still not schedulable`.
-    upstream: One of them follows the reasons in most messages.
-    reason: They say nothing about the pod.
 
 Kubelet:
   - name: status-history

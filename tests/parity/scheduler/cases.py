@@ -96,6 +96,11 @@ def _capacity(node: str, **sizes: str) -> Step:
     return _create(f"{STORAGE}/namespaces/$S/csistoragecapacities", node, **fields)
 
 
+def _on_node(node: str) -> dict:
+    expression = {"key": HOSTNAME, "operator": "In", "values": [node]}
+    return {"required": {"nodeSelectorTerms": [{"matchExpressions": [expression]}]}}
+
+
 def _volume_limit(count: int) -> dict:
     return {"drivers": [{"name": _DRIVER, "nodeID": A, "allocatable": {"count": count}}]}
 
@@ -106,6 +111,7 @@ def _disk_users(first: dict, second: dict) -> list[Step]:
 
 
 _USER = _pod(1, {"cpu": "1"}, volumes=[{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}])
+_UNSIZED_USER = _pod(1, volumes=_USER[0][2]["spec"]["volumes"])
 _EPHEMERAL_SPEC = _pvc()[0][2]["spec"]
 _EPHEMERAL_USER = _pod(
     1, volumes=[{"name": "data", "ephemeral": {"volumeClaimTemplate": {"spec": _EPHEMERAL_SPEC}}}]
@@ -130,6 +136,18 @@ _VOLUMES = {
         + _capacity(A, capacity="9Gi", maximumVolumeSize="1Gi")
         + _capacity(B, capacity="2Gi"),
         _USER,
+    ],
+    "capacity-score": [
+        _TRACKED + _pvc() + _capacity(A, capacity="3Gi") + _capacity(B, capacity="40Gi"),
+        _UNSIZED_USER,
+    ],
+    "pv-size-score": [
+        _NODES
+        + _storage_class(provisioner="kubernetes.io/no-provisioner")
+        + _pvc()
+        + _pv("$S-1", nodeAffinity=_on_node(A))
+        + _pv("$S-2", nodeAffinity=_on_node(B), capacity={"storage": "40Gi"}),
+        _UNSIZED_USER,
     ],
     "class-appears": [_node(A) + _pvc(), _USER, _storage_class()],
     "allowed-topologies": [_node(B) + _storage_class(allowedTopologies=_ONLY_A) + _pvc(), _USER, _node(A)],
@@ -205,6 +223,12 @@ _DEVICES = {
         _SHARE,
         _SHARE,
     ),
+    "distinct-attribute": _device_users(
+        _NODES + _devices(A, "x", "x") + _devices(B, "x", "x", "y"),
+        _PAIR,
+        constraints=[{"distinctAttribute": f"{_DRIVER}/model"}],
+    ),
+    "preferred-alternative": _device_users(_NODES + _devices(A, "y") + _devices(B, "x"), _ALTERNATIVES),
     "extended-resource": [
         _NODES
         + _devices(B, "x")
@@ -233,7 +257,36 @@ _TEMPLATE = {"metadata": _revision("1"), "spec": _pod(1)[0][2]["spec"]}
 _REPLICA_SET = {"selector": _TERM["labelSelector"], "template": _TEMPLATE}
 _OWNER = {"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "web", "uid": "web", "controller": True}
 _OWNED = _revision("1") | {"ownerReferences": [_OWNER]}
+_TWO_CONTAINERS = [
+    {"name": name, "image": "none", "resources": {"requests": {"cpu": cpu}}}
+    for name, cpu in (("main", "1"), ("helper", "3"))
+]
+_SWAPPED_REQUESTS = [
+    {"name": name, "allocatedResources": {"cpu": cpu}, "resources": {"requests": {"cpu": cpu}}}
+    for name, cpu in (("main", "3"), ("helper", "1"))
+]
 _PODS_AND_NODES = {
+    "resize-between-containers": [
+        [
+            *_node(A, cpu="5"),
+            *_pod(1, nodeName=A, containers=_TWO_CONTAINERS),
+            ("PATCH", f"{_PODS}/pod-01/status", {"status": {"containerStatuses": _SWAPPED_REQUESTS}}),
+        ],
+        _pod(2, {"cpu": "1"}),
+    ],
+    # LeastAllocated slightly prefers A, but the pod evens out the usage of B.
+    "balanced-allocation": [
+        _node(A, cpu="10", memory="10Gi")
+        + _node(B, cpu="10", memory="10Gi")
+        + _pod(1, {"cpu": "4", "memory": "1Gi"}, nodeName=A)
+        + _pod(2, {"cpu": "1", "memory": "5Gi"}, nodeName=B),
+        _pod(3, {"cpu": "4", "memory": "1Mi"}),
+    ],
+    "nominated-while-gated": [
+        _node(A) + _pod(1, {"cpu": "2"}, priorityClassName="high", schedulingGates=[{"name": "a.io/gate"}]),
+        [("PATCH", f"{_PODS}/pod-01/status", {"status": {"nominatedNodeName": A}})],
+        _pod(2, {"cpu": "1"}),
+    ],
     "relabeled-anti-affinity": [
         _node(A) + _pod(1, metadata=_revision("1"), nodeName=A, affinity=_ONE_PER_REVISION),
         _relabel(1, revision="2"),

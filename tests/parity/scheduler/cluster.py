@@ -27,11 +27,9 @@ _QUEUED_PODS = re.compile(r'^scheduler_pending_pods\{queue="(?:active|backoff)"\
 
 
 def _scheduler_profile(name: str, scoring_strategy: dict | None) -> dict:
-    """Returns a profile in which ImageLocality only breaks ties, because upstream breaks them at random.
-
-    The scores of NodeResourcesBalancedAllocation and VolumeBinding have changed since 1.34, so they are off.
-    """
+    """Returns a profile in which ImageLocality only breaks ties, because upstream breaks them at random."""
     weights = {"TaintToleration": 3, "NodeAffinity": 2, "PodTopologySpread": 2, "InterPodAffinity": 2}
+    weights |= {"DynamicResources": 2, "NodeResourcesBalancedAllocation": 1, "VolumeBinding": 1}
     arguments = []
     if scoring_strategy:
         weights["NodeResourcesFit"] = 1
@@ -109,8 +107,6 @@ class Cluster:
             f"--tls-private-key-file={key_file}",
             "--authorization-always-allow-paths=/metrics",
         ]
-        if scheduler.is_upstream:  # These are off in 1.34.
-            self._command.append("--feature-gates=DRAConsumableCapacity=true,DRAExtendedResource=true")
         self._running = contextlib.ExitStack()
         self._serial = itertools.count()
 

@@ -26,11 +26,10 @@ _SHARED_REASONS = re.compile(
     r"\d+ (node\(s\) (had untolerated taint( \{.*?\}|\(s\))|were unschedulable"
     r"|didn't match Pod's node affinity/selector)|Preemption is not helpful for scheduling)"
     r"|0/\d+ nodes are available:|\d+ (?=node\(s\) didn't satisfy plugin)"
-    r"|no new claims to deallocate|still not schedulable"
     # Upstream also names the plugins that rejected the nominated node.
     r"|(?<=\[NodeAffinity)[^]]+|(?<=\[)[^]]+(?=NodeAffinity)"
 )
-#: After these reasons, 1.34 reports a spurious error instead of the result of preemption.
+#: After these reasons, upstream reports a spurious error instead of the result of preemption.
 _NO_PREEMPTION = re.compile(r'(persistentvolume(claim)? "|pod has unbound|PVC \S+ was not).*?(?=\.)')
 
 #: For each sequence, the state of each of its pods and PVCs.

@@ -18,7 +18,7 @@ RECORDING = Path(__file__).with_name("upstream.json")
 CASES_RECORDING = Path(__file__).with_name("upstream_cases.json")
 SAMPLE = sequences.generate_batch(seed=227, size=21)
 _NOMINATION_WITHOUT_VOLUME = re.compile(r" \$S-\w(?=: (persistentvolume|pod has unbound))")
-_WAITS_FOR_VICTIMS = re.compile(r"(\$S-\w: .*) preemption: not eligible due to a terminating pod.*")
+_WAITS_FOR_VICTIMS = re.compile(r"(\$S-\w: .*) preemption: (not eligible due to a terminating|found a).*")
 
 
 def find_accepted_difference(batch: sequences.Batch, name: str, upstream: dict, ours: dict) -> str | None:
@@ -30,18 +30,13 @@ def find_accepted_difference(batch: sequences.Batch, name: str, upstream: dict, 
         if changes != ours[step]:
             break
         before = {pod: state for pod, state in (before | changes).items() if state}
-    if any(
-        "Preemption" in (changes[pod] or "") and before.get(pod, "").endswith("terminating")
-        for pod in changes
-    ):
-        return "terminating-victims"
     if _keeps_displaced_nomination(before, changes, ours[step]):
         return "displaced-nomination"
     if ours[step] == {
         pod: state and _NOMINATION_WITHOUT_VOLUME.sub("", state) for pod, state in changes.items()
     }:
         return "nominated-without-volume"
-    if changes == {pod: state and _WAITS_FOR_VICTIMS.sub(r"\1", state) for pod, state in ours[step].items()}:
+    if _without_preemption_message(changes) == _without_preemption_message(ours[step]):
         return "message-after-preemption"
     requests = itertools.chain(*batch.sequences[name])
     specs = {pod["metadata"]["name"]: pod["spec"] for _, path, pod in requests if path.endswith("/pods")}
@@ -56,6 +51,10 @@ def find_accepted_difference(batch: sequences.Batch, name: str, upstream: dict, 
     ):
         return "nominated-topology"
     return None
+
+
+def _without_preemption_message(changes: dict) -> dict:
+    return {pod: state and _WAITS_FOR_VICTIMS.sub(r"\1", state) for pod, state in changes.items()}
 
 
 def _keeps_displaced_nomination(before: dict, upstream: dict, ours: dict) -> bool:
