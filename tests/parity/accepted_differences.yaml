@@ -5,16 +5,6 @@
 # After a change, run `python -m tests.parity.differences` or `make docs` to update docs/api-differences.md.
 
 Authorization:
-  - name: streams-require-create
-    kind: version
-    ours: A GET of `exec`, `attach` or `portforward` also requires the verb `create`.
-    upstream: In 1.34, `get` is enough.
-    reason: Upstream requires `create` since 1.35.
-  - name: node-events
-    kind: version
-    ours: A node can create, update and patch Events in the API group `events.k8s.io`, as it can in the core group.
-    upstream: In 1.34, it can do so only in the core group.
-    reason: Upstream 1.36 allows both groups.
   - name: custom-resource-routes
     ours: >-
       Custom resources have the routes of built-in resources. Other requests get 404 or 405: HEAD, a POST to an object,
@@ -23,7 +13,7 @@ Authorization:
     reason: One route table decides what is served.
   - name: empty-namespace
     kind: cosmetic
-    ours: A write to a collection below `/namespaces//` gets 400.
+    ours: A write to a collection below `/namespaces//` gets 400 at once, and so does a stream.
     upstream: It starts to process the request without a namespace.
     reason: Only lists and watches can span namespaces.
   - name: verb-without-resource
@@ -442,11 +432,11 @@ Registry and admission:
     ours: Missing and wrong IPAddresses are repaired at startup and about every three minutes. A lasting problem has one Event.
     upstream: They are also repaired when their Service changes, and the Event counts its repeats.
     reason: Only a manual change or a partial restore damages an IPAddress, and traffic does not depend on it.
-  - name: token-audience-message
+  - name: go-json-errors
     kind: cosmetic
-    ours: A node that may not request a token's audience gets `USER is not authorized to request tokens for audience "A"`.
-    upstream: In 1.36, the message starts with `audience "A" not found in pod spec volume`.
-    reason: The status code is the same, and both name the user and the audience.
+    ours: Errors in embedded JSON are worded as in Go 1.26.
+    upstream: A build with Go 1.27 names the field by its path.
+    reason: Upstream builds 1.37 with Go 1.26.
   - name: rejection-details
     kind: cosmetic
     ours: >-
@@ -456,6 +446,10 @@ Registry and admission:
     reason: The request is what is wrong.
 
 CRD conversion:
+  - name: unconverted-object-is-intact
+    ours: If a conversion webhook fails on a read, the error is only the webhook's.
+    upstream: It calls the object corrupt, and so lets it be deleted without finalizers or admission.
+    reason: The stored object is intact.
   - name: apply-removes-last-label
     ours: A server-side apply can remove the last label of an object whose field managers use three versions.
     upstream: It sometimes fails with 500, because it sends the conversion webhook an object without metadata.

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from control_plane import KUBERNETES_VERSION
 from control_plane.api import address_reassignment, meta
 from control_plane.api.meta import Object
 from kubeforge import progress
@@ -46,7 +47,10 @@ class Site:
         self.inventory = load_inventory(
             directory,
             service_cidr=NEW,
-            upstream={"version": "1.36.2", "components": ["kube-apiserver"] if self.is_upstream else []},
+            upstream={
+                "version": KUBERNETES_VERSION.removeprefix("v"),
+                "components": ["kube-apiserver"] if self.is_upstream else [],
+            },
             pod_cidr="10.244.0.0/16,fd00:244::/56",
             metal_load_balancer={"addresses": ["192.0.2.100-192.0.2.109"]},
         )

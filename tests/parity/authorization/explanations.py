@@ -1,12 +1,11 @@
-"""Recognizes the accepted differences. None of them lets a request through that upstream 1.36 forbids."""
+"""Recognizes the accepted differences. None of them lets a request through that upstream forbids."""
 
 import re
 from typing import Any
 
-from tests.parity.authorization.scenarios import STREAMS, Request
+from tests.parity.authorization.scenarios import Request
 
 type Outcome = dict[str, Any]
-_NODE_EVENTS = r"system:node:\w+\|(create|update|patch)\|events\.k8s\.io\|v1\|\w*\|events\|\w*\|\|allow"
 
 
 def explain_difference(name: str, upstream: Outcome, ours: Outcome) -> str | None:
@@ -14,14 +13,12 @@ def explain_difference(name: str, upstream: Outcome, ours: Outcome) -> str | Non
     path = request.target.partition("?")[0]
     differing = {field for field in upstream | ours if upstream.get(field) != ours.get(field)}
     statuses = (upstream["status"], ours["status"])
-    if _has_extra_create_review(upstream, ours) and (differing == {"reviews"} or ours["status"] == 403):
-        return "streams-require-create"
     if differing == {"reviews"} and ours["reviews"] == _without_escalation(upstream["reviews"]):
         return "late-escalation-check"
     if re.match("/api/v1/nodes/[^/]+/proxy", path) and request.user == "administrator":
         return "loopback-node-proxy" if differing <= {"status", "kubelet"} and statuses[0] == 400 else None
-    if differing == {"audit", "status"} and re.fullmatch(_NODE_EVENTS, ours.get("audit", "")):
-        return "node-events"
+    if "/namespaces//" in path and differing == {"reviews"} and statuses == (400, 400):
+        return "empty-namespace" if ours["reviews"] == upstream["reviews"][:1] else None
     if differing != {"status"}:
         return None
     if path in ("/api/v1/watch", "/api/v1/proxy") and statuses == (500, 400):
@@ -31,15 +28,6 @@ def explain_difference(name: str, upstream: Outcome, ours: Outcome) -> str | Non
     if "/namespaces//" in path and request.method in ("POST", "DELETE") and ours["status"] == 400:
         return "empty-namespace"
     return None
-
-
-def _has_extra_create_review(upstream: Outcome, ours: Outcome) -> bool:
-    upstream_reviews = upstream["reviews"]
-    is_stream = len(upstream_reviews) == 1 and any(f"|{stream}|" in upstream_reviews[0] for stream in STREAMS)
-    return is_stream and ours["reviews"] == [
-        upstream_reviews[0],
-        upstream_reviews[0].replace("|get|", "|create|"),
-    ]
 
 
 def _without_escalation(reviews: list[str]) -> list[str]:

@@ -13,8 +13,9 @@ RECORDING = Path(__file__).with_name("upstream.json")
 def test_authorization_of_every_resource_matches_upstream(upstream, ours, tmp_path):
     with cluster(upstream, tmp_path / "upstream") as reference, cluster(ours, tmp_path / "ours") as tested:
         with reference.server.client() as first, tested.server.client() as second:
-            # The two Kubernetes versions do not serve quite the same resources.
-            names = scenarios.generate(scenarios.discover(first) & scenarios.discover(second))
+            resources = scenarios.discover(first)
+            assert scenarios.discover(second) == resources
+        names = scenarios.generate(resources)
         expected = runner.run(reference, names)
         sample = scenarios.sample(names, {name for name in names if expected[name]["status"] in (403, 404)})
         outcomes.write_recording(RECORDING, {name: expected[name] for name in sample})

@@ -14,6 +14,7 @@ from tests.support.waiting import eventually
 CRDS = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions"
 MERGE, APPLY = "application/merge-patch+json", "application/apply-patch+yaml"
 _VOLATILE = {"uid", "resourceVersion", "time", "creationTimestamp", "deletionTimestamp", "continue"}
+_REVISION = re.compile(r"revision=\d+")
 _UUID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 
 
@@ -123,7 +124,9 @@ class Session:
             }
         if isinstance(value, list):
             return [self._normalize(item) for item in value]
-        return _UUID.sub("UID", value.replace(self.group, "GROUP")) if isinstance(value, str) else value
+        if not isinstance(value, str):
+            return value
+        return _REVISION.sub("revision=N", _UUID.sub("UID", value.replace(self.group, "GROUP")))
 
     def edit_crd(self, edit: Callable[[Object], object]) -> None:
         """Changes the CRD's spec. A new short name shows when the server uses the change."""

@@ -6,10 +6,7 @@ import os
 import zlib
 from pathlib import Path
 
-import pytest
-
 from tests.parity import outcomes
-from tests.parity.controller_cases.cluster import upstream_minor_version
 from tests.parity.custom_resources import accepted, runner, scenarios
 
 RECORDING = Path(__file__).with_name("upstream.json")
@@ -26,10 +23,6 @@ def shortened(results):
 
 def test_custom_resource_verdicts_match_upstream(upstream, ours, tmp_path):
     """``PARITY_SCHEMAS=500`` generates more schemas."""
-    if upstream_minor_version() < 36:
-        pytest.skip(
-            "needs UPSTREAM_BIN with 1.36, because formats and the messages of CEL rules have changed"
-        )
     count = int(os.environ.get("PARITY_SCHEMAS", "150"))
     names = scenarios.names(objects=count, damaged_schemas=count // 2)
     expected = runner.run(upstream, names, tmp_path / "upstream")

@@ -26,6 +26,7 @@ _CLUSTER_GROUPS = {
     "apis/certificates.k8s.io/v1": "certificatesigningrequests",
     "apis/networking.k8s.io/v1": "servicecidrs",
     "apis/node.k8s.io/v1": "runtimeclasses",
+    "apis/resource.k8s.io/v1": "resourceslices devicetaintrules",
     "apis/scheduling.k8s.io/v1": "priorityclasses",
     "apis/storage.k8s.io/v1": "storageclasses",
 }
