@@ -196,6 +196,10 @@ Controllers and scheduler:
     ours: A nominated pod counts for anti-affinity and spread constraints in its node's whole topology domain.
     upstream: It counts only when that node is checked, and sometimes not at all.
     reason: A pod with a lower priority should not take away the place that preemption has freed.
+  - name: spread-with-terminating-pods
+    ours: Preemption knows that removing a terminating pod does not help a spread constraint, which does not count that pod.
+    upstream: It subtracts the pod from the count anyway, and so can evict pods from a node that the preemptor cannot use.
+    reason: The victims would be evicted for nothing.
   - name: nominated-without-volume
     ours: A pod loses its nominated node when one of its PVCs or PVs is deleted.
     upstream: It keeps the nomination, because an internal error ends the attempt before preemption can clear it.

@@ -18,6 +18,7 @@ RECORDING = Path(__file__).with_name("upstream.json")
 CASES_RECORDING = Path(__file__).with_name("upstream_cases.json")
 SAMPLE = sequences.generate_batch(seed=227, size=21)
 _NOMINATION_WITHOUT_VOLUME = re.compile(r" \$S-\w(?=: (persistentvolume|pod has unbound))")
+_SPREAD_STOPS_PREEMPTION = re.compile("preemption: .*match pod topology spread constraints")
 _WAITS_FOR_VICTIMS = re.compile(r"(\$S-\w: .*) preemption: (not eligible due to a terminating|found a).*")
 
 
@@ -50,6 +51,10 @@ def find_accepted_difference(batch: sequences.Batch, name: str, upstream: dict, 
         and any(_has_anti_affinity_or_hard_spread(specs[pod]) for pod in nominated | differing)
     ):
         return "nominated-topology"
+    if any(state.endswith("terminating") for state in before.values()) and any(
+        _SPREAD_STOPS_PREEMPTION.search(ours[step].get(pod) or "") for pod in differing
+    ):
+        return "spread-with-terminating-pods"
     return None
 
 

@@ -208,6 +208,16 @@ SPREAD = {
 }
 
 
+def test_removing_a_terminating_pod_does_not_help_a_spread_constraint(view: View) -> None:
+    labels = {"app": "any"}
+    leaving = pod("leaving", 1, "0", labels=labels, deletionTimestamp="2026-01-01T00:00:00Z")
+    staying = pod("staying", 20, "0", labels=labels)
+    place_pods(view, (leaving, "n1"), (staying, "n1"), (pod("small", 1, "2"), "n1"))
+    place_pods(view, (pod("large", 20, "2"), "n2"))
+    new = pod("new", 10, labels=labels, spec={"topologySpreadConstraints": [{**SPREAD, "maxSkew": 1}]})
+    assert best_node_and_victims(view, new) == ("", [])
+
+
 def test_pod_affinity_is_not_satisfied_by_nominated_pods(view: View) -> None:
     term = {"labelSelector": {"matchLabels": {"app": "guarded"}}, "topologyKey": "kubernetes.io/hostname"}
     affinity = {"podAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}}
