@@ -37,16 +37,6 @@ Controller manager:
     ours: Events that come from a conflict, a stale cache or the order in which objects arrive can be missing or surplus.
     upstream: It records them in other races, and drops some Events of pending PVCs when it resyncs often.
     reason: They depend on timing.
-  - name: unused-pvc-condition
-    kind: version
-    ours: A bound PVC has the condition `Unused`.
-    upstream: In 1.34, it does not.
-    reason: The condition was added in 1.36.
-  - name: suspended-job-start-time
-    kind: version
-    ours: A Job loses its `startTime` when it is suspended.
-    upstream: In 1.34, it keeps it.
-    reason: Upstream 1.36 removes it.
   - name: resumed-job-past-deadline
     ours: "A Job that is resumed with `activeDeadlineSeconds: 0` is reported as resumed, and fails."
     upstream: It fails and keeps the condition `Suspended`.
@@ -57,7 +47,7 @@ Controller manager:
     reason: The conditions should say what the deletion waits for.
   - name: daemon-set-node-changes
     ours: A DaemonSet is synced whenever a node's labels or taints change whether its pod should run there.
-    upstream: In 1.34, it is synced only if a pod must be created or a bound pod deleted. Its status and unscheduled pods wait for the next change.
+    upstream: It is synced only if a pod must be created, a bound pod deleted, or one is misscheduled. Otherwise its status and unscheduled pods wait.
     reason: The status would be out of date.
   - name: order-of-slice-writes
     kind: cosmetic
@@ -66,13 +56,8 @@ Controller manager:
     reason: The result is the same once the writes succeed.
   - name: slice-deleted-after-restart
     ours: A deleted EndpointSlice is always recreated at once.
-    upstream: In 1.34, it is not if the controller has not written it since its start.
+    upstream: It is not if the controller has not written it since its start.
     reason: The Service would have no endpoints.
-  - name: mirrored-slices-without-ports
-    kind: version
-    ours: Endpoints without ports are mirrored to an EndpointSlice for each IP family.
-    upstream: In 1.34, if one family's slice is missing, it usually tries to create the other's again and fails.
-    reason: Upstream 1.36 recognizes an existing slice without ports.
   - name: multi-attach-events
     ours: Every pod that waits for a volume on another node gets the Event `FailedAttachVolume`.
     upstream: Only the pods that were waiting when the conflict began get it.
@@ -81,11 +66,6 @@ Controller manager:
     ours: The pods that a Job stops after its success policy was met never count as failed.
     upstream: They do if removing their finalizer fails at first.
     reason: They have not failed.
-  - name: recreate-waits-for-relabeled-pod
-    kind: version
-    ours: A `Recreate` Deployment waits for a terminating old pod even if its labels were changed.
-    upstream: In 1.34, it does not.
-    reason: Upstream 1.36 finds the pods by their owner.
   - name: shorter-toleration
     ours: A pod is evicted when the shortest toleration of its node's current taints expires.
     upstream: Once an eviction is scheduled, a further taint with a shorter toleration does not bring it forward.
@@ -107,37 +87,21 @@ Controller manager:
     ours: A terminating StatefulSet gets no new ControllerRevisions.
     upstream: It recreates those that the garbage collector deletes.
     reason: No pod is created from them.
-  - name: on-delete-current-revision
-    ours: With `OnDelete`, a StatefulSet's `currentRevision` advances when all its pods are updated.
-    upstream: In 1.34 and 1.36, it advances only with `RollingUpdate`.
-    reason: No pod has the old revision any more.
-  - name: parallel-update-of-unavailable-pods
-    ours: With `Parallel`, a StatefulSet replaces outdated pods that are unavailable regardless of `maxUnavailable`.
-    upstream: In 1.34 and 1.36, with the feature gate `MaxUnavailableStatefulSet`, they use up the limit and block the update.
-    reason: A broken revision could not be replaced otherwise.
   - name: stateful-set-name-conflict
     ours: A StatefulSet creates a pod as soon as another pod with that name is gone.
     upstream: It waits for its next retry.
     reason: The backoff can grow to 16 minutes.
   - name: suspended-job-fails
     ours: A Job that exceeds its `backoffLimit` while it is suspended gets a `startTime`, and fails.
-    upstream: In 1.36, it has no `startTime`, so the API server rejects the condition `Failed` until the Job is resumed.
+    upstream: It has no `startTime`, so the API server rejects the condition `Failed` until the Job is resumed.
     reason: The Job can no longer succeed.
-  - name: active-pods-during-backoff
-    ours: While a Job waits to replace a failed pod, `status.active` counts its other pods.
-    upstream: It is 0.
-    reason: Those pods are running.
-  - name: unrecorded-cron-job-run
-    ours: If a CronJob's status update was lost after it created a Job, the next sync records that Job as active.
-    upstream: In 1.36, it fails to read the Job, and retries until the next scheduled time.
-    reason: "`Forbid` and `Replace` depend on the list of active Jobs."
   - name: cron-job-default-time-zone
     ours: A CronJob without `timeZone` is scheduled in UTC.
     upstream: It uses the controller manager's local time zone, which is UTC in its container image.
     reason: The schedule must not depend on which machine is the leader.
   - name: storage-migration-admission
     ours: A StorageVersionMigration rewrites objects without admission. Only a successful one trims a CRD's `storedVersions`.
-    upstream: In 1.36, it fails if a policy or webhook rejects an object, and trims `storedVersions` even then.
+    upstream: It fails if a policy or webhook rejects an object, and trims `storedVersions` even then.
     reason: The objects' content does not change, and a version must stay listed while objects are stored in it.
   - name: storage-migration-unknown-resource
     ours: A StorageVersionMigration of an unknown resource, or of an aggregated API's, fails with `resource NAME is not stored here`.
@@ -145,7 +109,7 @@ Controller manager:
     reason: The API server runs migrations on its own datastore, where it can skip objects that are up to date.
   - name: relabeled-mirrored-slice
     ours: A mirrored EndpointSlice whose `service-name` or `managed-by` label is changed gets a replacement.
-    upstream: In 1.36, it takes its cache to be out of date, and keeps retrying without creating one.
+    upstream: It takes its cache to be out of date, and keeps retrying without creating one.
     reason: The Service would otherwise lose its endpoints, or stop following its Endpoints.
   - name: garbage-collector-graph
     ours: The controller manager does not serve `/debug/controllers/garbagecollector/graph`.
@@ -158,7 +122,7 @@ Controller manager:
     reason: The scale was read, and neither scales the target.
   - name: hpa-negative-average
     ours: A negative External metric with an `averageValue` target is below its target.
-    upstream: In 1.36, it is taken for an overflow, and the HPA scales up to its maximum.
+    upstream: It is taken for an overflow, and the HPA scales up to its maximum.
     reason: There is no load.
   - name: hpa-object-target-type
     ours: If an Object metric's target has only `value` or only `averageValue`, the HPA uses it whatever `type` says.
@@ -168,24 +132,16 @@ Controller manager:
 ResourceClaims and volumes:
   - name: deleted-generated-claim
     ours: A pod's generated ResourceClaim is recreated at once if it is deleted.
-    upstream: In 1.34 and 1.36, it may not be for up to an hour after its creation, while the controller remembers it.
+    upstream: It may not be for up to an hour after its creation, while the controller remembers it.
     reason: The pod cannot start without it.
   - name: claim-of-finished-pod
     ours: A ResourceClaim is never reserved for a pod that has finished.
-    upstream: In 1.36, it reserves and releases a shared claim for such a pod again and again, until the pod is deleted.
+    upstream: It reserves and releases a shared claim for such a pod again and again, until the pod is deleted.
     reason: The pod does not use the devices, and the writes load the API server.
-  - name: unused-pending-pvc
-    ours: Only a bound PVC has the condition `Unused`.
-    upstream: In 1.36, with the feature gate `PersistentVolumeClaimUnusedSinceTime`, a pending PVC has it too.
-    reason: A pending PVC has no volume that could be idle.
   - name: attributes-class-of-lost-pvc
     ours: A `Lost` PVC that is bound again gets `currentVolumeAttributesClassName` back from its PV.
     upstream: The field stays empty.
     reason: The volume still has those attributes.
-  - name: taint-of-extended-resource
-    ours: A device's `NoExecute` taint also evicts a pod that requested the device as an extended resource.
-    upstream: In 1.36, it evicts only pods that have the ResourceClaim in `spec.resourceClaims`.
-    reason: The device is just as unusable for that pod.
   - name: selinux-labels-within-pod
     ours: The Event `MultipleSELinuxLabels` is recorded only for a volume that would be mounted with a label.
     upstream: It is recorded for every volume, such as an `emptyDir`.
@@ -472,10 +428,14 @@ kube-proxy:
     ours: An IP family that `clusterCIDR` does not name is proxied once a ServiceCIDR and the Node have addresses of it.
     upstream: Both families are always proxied if the kernel supports them.
     reason: A single-stack cluster needs no second set of rules.
-  - name: udp-flows-without-endpoints
-    ours: UDP flows to a Service's endpoints are deleted when its last endpoint stops serving.
-    upstream: In 1.36, they stay until the Service has an endpoint again.
+  - name: udp-node-port-flows-without-endpoints
+    ours: UDP flows through a NodePort are deleted when the Service's last endpoint stops serving.
+    upstream: They stay until the Service has an endpoint again. Only flows to its other addresses are deleted.
     reason: Packets must not keep going to an address that another pod may get.
+  - name: changed-node-addresses
+    ours: kube-proxy follows a change of its Node's addresses, and keeps running if the Node is deleted.
+    upstream: It exits in both cases, in order to be restarted.
+    reason: It reads the addresses at every sync.
   - name: endpoint-port-range
     ours: An EndpointSlice's port is ignored if its number is not between 1 and 65535.
     upstream: The number is written into the rules unchecked.

@@ -18,7 +18,6 @@ from tests.parity.controller_cases.suite import Suite
 from tests.parity.controllers import cluster as sequences
 from tests.parity.implementations import Implementation, running_process
 from tests.ports import free_port
-from tests.support import releases
 
 _CASE = re.compile(r"case[0-9a-f]{8}")
 _SERVER_FLAGS = {"disable-admission-plugins": "ServiceAccount", "enable-priority-and-fairness": "false"}
@@ -89,7 +88,7 @@ class CaseCluster(sequences.Cluster):
             "tls-cert-file": certificate,
             "tls-private-key-file": key,
             **{name: value.format(**files) for name, value in suite.flags.items()},
-            **(_upstream_gates(suite) | dict(suite.upstream_flags) if self.is_upstream else {}),
+            **(suite.upstream_flags if self.is_upstream else {}),
         }
         command = self._implementation.command("kube-controller-manager")
         command += [f"--{name}={value}" for name, value in flags.items()]
@@ -116,17 +115,6 @@ class CaseCluster(sequences.Cluster):
                 event.set()
 
 
-def upstream_minor_version() -> int:
-    return int(releases.upstream_version().split(".")[1])
-
-
-def _upstream_gates(suite: Suite) -> dict[str, str]:
-    gates = [
-        f"{gate}=true" for gate, since in suite.upstream_gates.items() if since <= upstream_minor_version()
-    ]
-    return {"feature-gates": ",".join(gates)} if gates else {}
-
-
 @contextlib.asynccontextmanager
 async def case_cluster(
     implementation: Implementation, suite: Suite, directory: Path
@@ -137,7 +125,7 @@ async def case_cluster(
     if suite.upstream_server_flags is None:
         server_implementation = Implementation("ours", implementations.ROOT)
     elif implementation.is_upstream:
-        flags |= _upstream_gates(suite) | dict(suite.upstream_server_flags)
+        flags |= suite.upstream_server_flags
     with api_server(server_implementation, directory, flags) as server:
         async with Client(load_kubeconfig(str(server.kubeconfig()))) as client, asyncio.TaskGroup() as group:
             cluster = CaseCluster(implementation, server, client, suite)

@@ -26,8 +26,6 @@ type Function = Callable[..., Awaitable[None]]
 @dataclass(frozen=True)
 class Script:
     function: Function
-    #: The first minor version of upstream that behaves like this. The case does not run on older peers.
-    since: int = 0
     #: Whether it waits for a long timer, which keeps it out of tier 2.
     slow: bool = False
 
@@ -44,8 +42,6 @@ class Suite:
     controllers: str
     flags: Mapping[str, str] = field(default_factory=dict)
     upstream_flags: Mapping[str, str] = field(default_factory=dict)
-    #: The gates that 1.37 enables by default, each with the first minor version of upstream that has it.
-    upstream_gates: Mapping[str, int] = field(default_factory=dict)
     server_flags: Mapping[str, str | None] = field(default_factory=dict)
     #: If set, upstream's controllers run on upstream's API server, with these additional flags.
     upstream_server_flags: Mapping[str, str | None] | None = None

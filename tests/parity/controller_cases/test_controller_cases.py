@@ -16,7 +16,7 @@ import pytest
 
 from tests.parity import differences, outcomes
 from tests.parity.controller_cases.case import ACCEPTED, Case
-from tests.parity.controller_cases.cluster import case_cluster, upstream_minor_version
+from tests.parity.controller_cases.cluster import case_cluster
 from tests.parity.controller_cases.suite import DIRECTORY, Script, Suite, load_suite, suite_names
 from tests.parity.implementations import Implementation
 
@@ -25,9 +25,9 @@ _ERROR = "error"
 
 @pytest.mark.parametrize("name", suite_names())
 def test_controller_cases_match_upstream(upstream, ours, tmp_path, name):
-    """The recording changes only if all of its cases can run on this version of upstream."""
-    suite, version = load_suite(name), upstream_minor_version()
-    scripts = {key: script for key, script in _selected(suite).items() if script.since <= version}
+    """The recording changes only if all of its cases are selected."""
+    suite = load_suite(name)
+    scripts = _selected(suite)
     expected = run(upstream, suite, scripts, tmp_path / "upstream")
     errors = [f"{key}: {outcome[_ERROR]}" for key, outcome in expected.items() if _ERROR in outcome]
     assert not errors, "\n".join(("Cases failed on upstream:", *errors))

@@ -24,7 +24,6 @@ _PVC_EVENT_ALTERNATIVES = {
 }
 _STATEFUL_SET = "StatefulSet/web"
 _PDB_SCALE = "PodDisruptionBudget/web status.expectedPods"
-_MIRRORING_CONTROLLER = "endpointslicemirroring-controller.k8s.io"
 
 
 @dataclass
@@ -98,14 +97,6 @@ def _explain_field(key: str, step: _Step) -> str | None:
             return "transient-events"
     if path == "event.Warning.FailedAttachVolume" and key in step.ours:
         return "multi-attach-events" if any(name.endswith(path) for name in upstream) else None
-    if path.startswith("status.conditions.Unused.") and key in step.ours:
-        return "unused-pvc-condition"
-    if kind == "Job" and path == "status.startTime" and key in upstream:
-        return (
-            "suspended-job-start-time"
-            if f"{subject} status.conditions.Suspended.status" in upstream
-            else None
-        )
     if kind == "Job" and (path == "event.Normal.Resumed" or path.startswith("status.conditions.Suspended.")):
         return (
             "resumed-job-past-deadline" if f"{subject} event.Warning.DeadlineExceeded" in upstream else None
@@ -124,12 +115,6 @@ def _explain_field(key: str, step: _Step) -> str | None:
     return None
 
 
-def _slices_without_ports(state: State) -> set[str]:
-    """Returns the endpoints of each mirrored EndpointSlice that has no ports."""
-    mirrored = [key.split()[0] for key, value in state.items() if value == _MIRRORING_CONTROLLER]
-    return {str(state.get(f"{name} endpoints")) for name in mirrored if not state.get(f"{name} ports")}
-
-
 def _explain_divergence(keys: set[str], step: _Step) -> str | None:
     """Names a difference after which the two clusters take different paths."""
     upstream = step.upstream
@@ -138,10 +123,7 @@ def _explain_divergence(keys: set[str], step: _Step) -> str | None:
     last = step.steps[-1]
     deletes_slice = any((action.verb, action.kind) == ("delete", "EndpointSlice") for action in last)
     if deletes_slice and all(key.startswith("EndpointSlice/") for key in keys):
-        if len(step.steps) > RESTART_STEP:
-            return "slice-deleted-after-restart"
-        remaining, restored, before = map(_slices_without_ports, (upstream, step.ours, step.before))
-        return "mirrored-slices-without-ports" if set() < remaining < restored == before else None
+        return "slice-deleted-after-restart" if len(step.steps) > RESTART_STEP else None
     if _PDB_SCALE in keys and all(key.startswith("PodDisruptionBudget/web status.") for key in keys):
         scales = {key: value for key, value in upstream.items() if key.endswith("/web spec.replicas")}
         was_scaled = any(
@@ -157,11 +139,6 @@ def _explain_divergence(keys: set[str], step: _Step) -> str | None:
     has_failed = "Job/web status.conditions.Failed.status" in keys or "Job/web exists" in keys
     if is_stuck and has_failed and upstream.get("Job/web spec.suspend"):
         return "suspended-job-fails"
-    if upstream.get("Deployment/web spec.strategy.type") == "Recreate":
-        for key, value in upstream.items():
-            is_terminating = f"{key.split()[0]} metadata.deletionTimestamp" in upstream
-            if key.endswith(" metadata.labels.app") and value == "other" and is_terminating:
-                return "recreate-waits-for-relabeled-pod"
     evicted = {
         key.split()[0] for key in keys if key.endswith("TaintManagerEviction.Marking") and key in step.ours
     }
@@ -192,18 +169,11 @@ def _explain_divergence(keys: set[str], step: _Step) -> str | None:
         f"{_STATEFUL_SET} status.current",
         f"{_STATEFUL_SET} status.update",
     )
-    if all(key.startswith(about_revisions) for key in keys):
-        if f"{_STATEFUL_SET} metadata.deletionTimestamp" in upstream:
-            return "terminating-stateful-set"
-        if upstream[f"{_STATEFUL_SET} spec.updateStrategy.type"] == "OnDelete":
-            return "on-delete-current-revision"
+    is_terminating = f"{_STATEFUL_SET} metadata.deletionTimestamp" in upstream
+    if is_terminating and all(key.startswith(about_revisions) for key in keys):
+        return "terminating-stateful-set"
     for pod in {key.split()[0] for key in keys if key.startswith("Pod/")}:
         was_foreign = f"{pod} exists" in step.before and f"{pod} metadata.ownerReferences" not in step.before
         if was_foreign and f"{pod} exists" not in upstream:
             return "stateful-set-name-conflict"
-        revision = upstream.get(f"{pod} metadata.labels.controller-revision-hash")
-        is_old = revision not in (None, upstream.get(f"{_STATEFUL_SET} status.updateRevision"))
-        is_ready = upstream.get(f"{pod} status.conditions.Ready.status") == "True"
-        if is_old and not is_ready and upstream[f"{_STATEFUL_SET} spec.podManagementPolicy"] == "Parallel":
-            return "parallel-update-of-unavailable-pods"
     return None

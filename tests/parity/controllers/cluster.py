@@ -59,12 +59,8 @@ _FLAGS = {
     "secondary-node-eviction-rate": "1000",
     "large-cluster-size-threshold": "0",
 }
-_UPSTREAM_FLAGS = {
-    # Its binder notices a new PV only when it resyncs.
-    "pvclaimbinder-sync-period": "1s",
-    # These are enabled by default in 1.37.
-    "feature-gates": "DeploymentReplicaSetTerminatingReplicas=true,MaxUnavailableStatefulSet=true",
-}
+#: Its binder notices a new PV only when it resyncs.
+_UPSTREAM_FLAGS = {"pvclaimbinder-sync-period": "1s"}
 _QUEUE_METRIC = re.compile(
     r'^workqueue_(adds_total|work_duration_seconds_count)\{name="([^"]*)"\} (\S+)', re.MULTILINE
 )

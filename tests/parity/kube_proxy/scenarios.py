@@ -76,7 +76,7 @@ def generate_scenario(number: int) -> Scenario:
 
 
 def _random_endpoint_slices(service: str, choose: random.Random) -> list[dict]:
-    """Two slices with up to three pods. No address is in both, because 1.34 would pick an entry at random."""
+    """Two slices with up to three pods. No address is in both, because upstream would pick one at random."""
     hints = choose.choice(("", "", "zones", "nodes", "both"))
     pods = choose.sample(sorted(PODS), choose.choice((0, 1, 1, 2, 2, 3, 3)))
     first = [_endpoint(pod, choose.choice(_CONDITIONS), hints, choose) for pod in pods]

@@ -29,6 +29,7 @@ VARIANTS = {
     "masquerade-all": {"nftables": {"masqueradeAll": True}, "iptables": {"masqueradeAll": True}},
     "no-cluster-cidr": {"clusterCIDR": ""},
     "host-bits": {"clusterCIDR": "10.244.0.1/16", "nodePortAddresses": ["192.0.2.77/24"]},
+    "keywords": {"nodePortAddresses": ["10.0.0.0/8", "localhost", "primary"]},
     "bridge": {
         "detectLocalMode": "BridgeInterface",
         "detectLocal": {"bridgeInterface": "cni0"},

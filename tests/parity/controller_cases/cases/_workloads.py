@@ -11,7 +11,6 @@ LABELS = {"app": "web"}
 SELECTOR = {"matchLabels": LABELS}
 LONG_AGO = "2020-01-01T00:00:00Z"
 APP = GroupVersionResource("example.com", "v2", "apps", "App", True)
-GATES = {"DeploymentReplicaSetTerminatingReplicas": 33, "MaxUnavailableStatefulSet": 24}
 
 
 def ago(seconds: float) -> str:

@@ -151,9 +151,7 @@ async def multi_attach_event_does_not_name_pods_of_other_namespaces(case):
     async def warnings():
         return [line for line in await case.events() if "FailedAttachVolume" in line]
 
-    # The beginning of the message has changed in 1.37.
-    lines = await case.wait_until(warnings, "a warning")
-    case.note("events", [line.partition("Volume is already")[2] for line in lines])
+    case.note("events", await case.wait_until(warnings, "a warning"))
     await _note_state(case, "state")
 
 

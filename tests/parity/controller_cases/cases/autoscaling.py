@@ -33,7 +33,6 @@ SUITE = Suite(
         "horizontal-pod-autoscaler-sync-period": "2s",
         "horizontal-pod-autoscaler-downscale-stabilization": "0s",
     },
-    upstream_gates={"HPAConfigurableTolerance": 33, "HPAScaleToZero": 16},
     setup=_setup,
 )
 
@@ -153,9 +152,7 @@ async def _first_status(case, reason: str = "") -> dict:
 
 
 def _summary(hpa: dict) -> dict:
-    """Leaves out what 1.34 does not have."""
-    conditions = [line for line in workloads.conditions_of(hpa) if not line.startswith("ScaledToZero")]
-    return {**hpa["status"], "conditions": conditions, "observedGeneration": None}
+    return {**hpa["status"], "conditions": workloads.conditions_of(hpa)}
 
 
 async def _note_first_sync(case) -> None:
@@ -208,14 +205,15 @@ SUITE.table(
         "cpu-without-window": Row([_CPU], "90m 90m", item={"window": "0s", "timestamp": None}),
         "cpu-without-usage": Row([_CPU], item={"containers": [{"name": "main", "usage": None}]}),
         "cpu-sidecar": Row([_CPU], "90m", pod_spec={"initContainers": [_SIDECAR]}),
-        "cpu-without-request": Row([_CPU], pod_spec={"containers": [_MAIN, _BARE]}),
+        # With several pods, upstream's message names a random one.
+        "cpu-without-request": Row([_CPU], "50m", pod_spec={"containers": [_MAIN, _BARE]}),
         "cpu-without-request-or-ready-pod": Row([_CPU], "5m:pending", pod_spec={"containers": [_BARE]}),
         "cpu-pod-level": Row([_CPU], "90m", pod_spec={"containers": [_BARE], "resources": _REQUESTS}),
         "container": Row(
             [_resource(_utilization(20), container="main")], pod_spec={"containers": [_MAIN, _BARE]}
         ),
         "container-without-request": Row(
-            [_resource(_utilization(20), container="bare")], pod_spec={"containers": [_BARE]}
+            [_resource(_utilization(20), container="bare")], "50m", pod_spec={"containers": [_BARE]}
         ),
         "object-value": Row([_object(_value("10"))], "- - -:never-ready", ("25",)),
         "object-average": Row([_object(_average("10"), selector=_QUEUE)], values=("35",)),
@@ -254,15 +252,10 @@ SUITE.table(
         "target-of-removed-version": Row(
             [_CPU], "90m", spec={"scaleTargetRef": {**_DEPLOYMENT, "apiVersion": "apps/v1beta2"}}
         ),
-    }
-)(first_sync)
-SUITE.table(
-    {
         "memory": Row([_resource(_average("1Mi"), "memory")], "2Mi 2Mi"),
         "unknown-container": Row([_resource(_utilization(20), container="other")]),
         "external-beyond-64-bits": Row([_TOTAL], values=("9P", "9P")),
-    },
-    since=36,
+    }
 )(first_sync)
 
 
@@ -336,12 +329,12 @@ async def two_hpas_for_the_same_pods_stop_scaling(case):
     for name in ("web", "other"):
         await _create_hpa(case, [_CPU], name)
     message = get_condition(await _first_status(case, "AmbiguousSelector"), "ScalingActive")["message"]
-    case.note("message", sorted(message.replace("[", "").replace("]", "").split()))
+    case.note("message", sorted(message.replace("[", "").replace("])", "").split()))
     for name in ("web", "other"):
         await case.delete(_HPA, name)
 
 
-@SUITE.case(since=36)
+@SUITE.case
 async def workload_is_scaled_to_zero_and_back(case):
     await _prepare(case, Row([_TOTAL], "-", ("0",)))
     await _create_hpa(case, [_TOTAL], minReplicas=0)

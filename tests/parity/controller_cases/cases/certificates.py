@@ -55,8 +55,6 @@ SUITE = Suite(
     # Upstream's cleaner does not wait for its cache.
     upstream_flags={"controller-start-interval": "3s"},
     setup=_create_old_requests,
-    upstream_gates={"ClusterTrustBundle": 27},
-    server_flags={"runtime-config": "certificates.k8s.io/v1beta1=true"},
 )
 _KIND = "CertificateSigningRequest"
 _CLIENT, _SERVING = ["digital signature", "client auth"], ["digital signature", "server auth"]
@@ -214,7 +212,7 @@ async def kubelet_client_request_needs_a_permission(case, subresource):
     case.note("approval", await case.get(_KIND, case.namespace, "status.conditions.0.message"))
 
 
-@SUITE.case(since=36)
+@SUITE.case
 async def old_requests_are_deleted(case):
     names = [f"old-{name}" for name in _OLD_REQUESTS]
     await case.wait_for_deletion(_KIND, "old-denied")

@@ -8,7 +8,7 @@ from tests.parity.controller_cases.cases import _workloads as workloads
 from tests.parity.controller_cases.cases._workloads import LABELS, LONG_AGO, image_of, template
 from tests.parity.controller_cases.suite import Suite
 
-SUITE = Suite("deployment", upstream_gates=workloads.GATES)
+SUITE = Suite("deployment")
 _PREFIX = "deployment.kubernetes.io/"
 _ROLLBACK = "deprecated.deployment.rollback.to"
 

@@ -1,4 +1,4 @@
-"""ResourceClaims and device taints. Upstream's controllers need API versions that only its server has."""
+"""ResourceClaims and device taints."""
 
 import copy
 
@@ -6,11 +6,7 @@ from tests.parity.controller_cases.case import field, owner_reference
 from tests.parity.controller_cases.suite import Suite
 from tests.parity.controllers.steps import SHARED_NODE
 
-SUITE = Suite(
-    "resourceclaim-controller,device-taint-eviction-controller",
-    upstream_gates={"DRADeviceTaints": 33, "DRADeviceTaintRules": 35},
-    upstream_server_flags={"runtime-config": "resource.k8s.io/v1beta2=true,resource.k8s.io/v1alpha3=true"},
-)
+SUITE = Suite("resourceclaim-controller,device-taint-eviction-controller")
 _DRIVER = "gpu.example.com"
 _SPEC = {"devices": {"requests": [{"name": "gpu", "exactly": {"deviceClassName": "gpu"}}]}}
 _PROTECTED = {"finalizers": ["resource.kubernetes.io/delete-protection"]}
@@ -34,9 +30,6 @@ async def _note_claims(case, name="claims"):
     paths = ("metadata.generateName", "metadata.labels", "metadata.annotations", "metadata.finalizers")
     paths += ("metadata.ownerReferences", "status.reservedFor", "status.allocation.devices.results.0.device")
     claims = [{path: field(claim, path) for path in paths} for claim in await case.list("ResourceClaim")]
-    for claim in claims:
-        for owner in claim["metadata.ownerReferences"] or ():
-            owner.pop("blockOwnerDeletion", None)  # Upstream 1.34 sets it.
     case.note(name, sorted(claims, key=str))
 
 
@@ -168,8 +161,7 @@ _LONG_TOLERATION = {**_TOLERATION, "tolerationSeconds": 9000}
             [{**_TOLERATION, "tolerationSeconds": 9}],
         ),
         "forever-wins": (_TAINT, [{**_TOLERATION, "tolerationSeconds": 0}, _TOLERATION]),
-    },
-    since=35,
+    }
 )
 async def device_taint_evicts(case, row):
     taint, tolerations = row
@@ -178,7 +170,7 @@ async def device_taint_evicts(case, row):
     await _note_eviction(case)
 
 
-@SUITE.case(since=35)
+@SUITE.case
 async def taints_of_other_devices_and_old_generations_are_ignored(case):
     await _create_pod_with_device(case)
     await _create_slice(case, "new", 2, second=[_TAINT])
@@ -186,7 +178,7 @@ async def taints_of_other_devices_and_old_generations_are_ignored(case):
     await _note_eviction(case)
 
 
-@SUITE.table({"slice": "ResourceSlice", "rule": "DeviceTaintRule"}, since=36)
+@SUITE.table({"slice": "ResourceSlice", "rule": "DeviceTaintRule"})
 async def removed_taint_cancels_the_eviction(case, kind):
     await _create_pod_with_device(case, [_LONG_TOLERATION])
     if kind == "ResourceSlice":
@@ -210,8 +202,7 @@ async def _create_rule(case, effect, **selector):
         "no-schedule": ("NoSchedule", {}),
         "dry-run": ("None", {}),
         "dry-run-of-one-device": ("None", {"device": "second"}),
-    },
-    since=36,
+    }
 )
 async def rule_reports_its_effect(case, row):
     effect, selector = row
@@ -223,7 +214,7 @@ async def rule_reports_its_effect(case, row):
     case.note("status", rule["status"])
 
 
-@SUITE.case(since=36, slow=True)
+@SUITE.case(slow=True)
 async def rule_that_gets_the_effect_no_execute_counts_its_evictions(case):
     await _create_pod_with_device(case)
     await _create_rule(case, "None")
@@ -286,7 +277,7 @@ async def _create_pod_with_extended_resource(case):
     await case.set_status("Pod", "pod", extendedResourceClaimStatus=status)
 
 
-@SUITE.case(since=36)
+@SUITE.case
 async def claim_for_extended_resources_is_deleted_when_its_pod_finishes(case):
     await _create_pod_with_extended_resource(case)
     await _note_claims(case)
@@ -294,15 +285,12 @@ async def claim_for_extended_resources_is_deleted_when_its_pod_finishes(case):
     await case.wait_for_deletion("ResourceClaim", "claim")
 
 
-@SUITE.case(since=36)
+@SUITE.case
 async def taint_of_a_device_behind_an_extended_resource(case):
     await _create_pod_with_extended_resource(case)
     await _create_slice(case, "slice", first=[_TAINT])
-    if not case.is_upstream:
-        await case.wait_for("Pod", "pod", "metadata.deletionTimestamp")
-    await case.settle()
-    is_evicted = bool(await case.get("Pod", "pod", "metadata.deletionTimestamp"))
-    case.note("evicted", is_evicted, accepted="taint-of-extended-resource")
+    await case.wait_for("Pod", "pod", "metadata.deletionTimestamp")
+    await _note_eviction(case)
 
 
 _OTHER_TAINT = {**_TAINT, "key": "overheated"}
@@ -315,8 +303,7 @@ _OTHER_TAINT = {**_TAINT, "key": "overheated"}
         "replaced": [_OTHER_TAINT],
         "added": [_TAINT, _OTHER_TAINT],
         "older": [{**_TAINT, "timeAdded": "2020-01-01T00:00:00Z"}],
-    },
-    since=35,
+    }
 )
 async def eviction_follows_the_updated_taints_of_a_slice(case, taints):
     await _create_pod_with_device(case, [_LONG_TOLERATION])
@@ -328,7 +315,7 @@ async def eviction_follows_the_updated_taints_of_a_slice(case, taints):
     await _note_eviction(case)
 
 
-@SUITE.case(since=35)
+@SUITE.case
 async def older_generation_applies_once_the_newer_is_deleted(case):
     await _create_pod_with_device(case)
     await _create_slice(case, "new", 2)
@@ -338,7 +325,7 @@ async def older_generation_applies_once_the_newer_is_deleted(case):
     await _note_eviction(case)
 
 
-@SUITE.table({"first": 0, "second": 1}, since=36)
+@SUITE.table({"first": 0, "second": 1})
 async def earliest_eviction_of_several_claims_and_taints_applies(case, intolerant):
     await _create_slice(case, "slice", first=[_TAINT, _TAINT | {"value": "cable"}], second=[_TAINT])
     await _create_rule(case, "NoExecute")
@@ -352,7 +339,7 @@ async def earliest_eviction_of_several_claims_and_taints_applies(case, intoleran
     await _note_eviction(case)
 
 
-@SUITE.table({"condition": "UPDATE-pods.status", "deletion": "DELETE-pods"}, since=35)
+@SUITE.table({"condition": "UPDATE-pods.status", "deletion": "DELETE-pods"})
 async def eviction_is_retried_after_a_rejected_write(case, write):
     await _create_pod_with_device(case)
     await case.reject(write)
@@ -364,7 +351,7 @@ async def eviction_is_retried_after_a_rejected_write(case, write):
     await _note_eviction(case)
 
 
-@SUITE.case(since=36)
+@SUITE.case
 async def rule_without_a_selector_selects_no_device(case):
     await _create_pod_with_device(case)
     await case.create("DeviceTaintRule", case.scoped("taint"), spec={"taint": _TAINT})
@@ -373,7 +360,7 @@ async def rule_without_a_selector_selects_no_device(case):
     await _note_eviction(case)
 
 
-@SUITE.case(since=36)
+@SUITE.case
 async def rule_counts_the_namespaces_of_pending_pods(case):
     other = copy.copy(case)
     other.namespace = case.scoped("other")

@@ -116,9 +116,7 @@ async def recent_failure_delays_the_replacement(case, spec):
     await _finish(case, (await _pods_by_index(case, 2))[0], 1, ago(-3600))
     await case.settle()
     case.note("pods", len(await case.list("Pod")))
-    active = await case.get("Job", "web", "status.active")
-    case.note("active", active, accepted="active-pods-during-backoff")
-    assert case.is_upstream or active == 1
+    case.note("active", await case.get("Job", "web", "status.active"))
 
 
 @SUITE.table({"failure-first": (-60, -3600), "success-first": (-3600, -60)})
@@ -312,8 +310,7 @@ async def job_with_the_runs_name_exists(case, is_owned):
     await case.create("Job", _this_years_job(), {"ownerReferences": owners}, spec=spec)
     await _resume(case)
     active = len(await case.get("CronJob", "web", "status.active") or ())
-    case.note("active", active, accepted="unrecorded-cron-job-run" if is_owned else "")
-    assert case.is_upstream or active == is_owned
+    case.note("active", active)
 
 
 @SUITE.table({policy: policy for policy in ("Forbid", "Replace")})
@@ -337,6 +334,19 @@ async def history_limit_keeps_the_jobs_that_started_last(case):
     await case.settle()
     case.note("jobs", await case.names("Job"))
     case.note("last success", (await case.get("CronJob", "web", "status.lastSuccessfulTime"))[:4])
+
+
+@SUITE.case
+async def jobs_of_an_earlier_cron_job_with_the_same_name_are_ignored(case):
+    earlier = await _create_cron_job(case, successfulJobsHistoryLimit=9)
+    held = {"ownerReferences": [owner_reference(earlier)]}
+    spec = {"template": template(restartPolicy="Never"), **_EXTERNAL}
+    await case.create("Job", "finished", held, spec=spec, status=_complete("2023-01-01T00:00:00Z"))
+    await case.reject("DELETE-jobs")  # The garbage collector must not delete it.
+    await case.delete("CronJob", "web", "Background")
+    await _create_cron_job(case, successfulJobsHistoryLimit=0)
+    await case.settle()
+    case.note("status", await case.get("CronJob", "web", "status"))
 
 
 @SUITE.case

@@ -17,7 +17,7 @@ from tests.parity.controller_cases.cases._workloads import (
 from tests.parity.controller_cases.suite import Suite
 from tests.parity.controllers.steps import HOLD, SHARED_NODE
 
-SUITE = Suite("replicaset,replicationcontroller,statefulset,daemonset", upstream_gates=workloads.GATES)
+SUITE = Suite("replicaset,replicationcontroller,statefulset,daemonset")
 _PVC = "PersistentVolumeClaim"
 _HASH = "controller-revision-hash"
 _POD_NAME, _POD_INDEX = "statefulset.kubernetes.io/pod-name", "apps.kubernetes.io/pod-index"
@@ -141,7 +141,7 @@ async def stateful_pod_gets_its_identity_instead_of_the_templates(case):
     case.note("pvc", await case.get(_PVC, "data-web-7", "metadata.labels"))
 
 
-@SUITE.case(since=36)
+@SUITE.case
 async def terminating_pvc_holds_back_the_pod_but_not_its_other_pvcs(case):
     await case.create(_PVC, "a-web-0", {"finalizers": [HOLD]}, spec=_STORAGE)
     await case.delete(_PVC, "a-web-0")
@@ -151,7 +151,7 @@ async def terminating_pvc_holds_back_the_pod_but_not_its_other_pvcs(case):
     case.note("objects", [await case.names("Pod"), await case.names(_PVC)])
 
 
-@SUITE.case(since=36)
+@SUITE.case
 async def rejected_pvc_is_reported_for_the_pod_too(case):
     await case.reject("CREATE-persistentvolumeclaims")
     await _create_stateful_set(case, 1, "data")
@@ -253,7 +253,7 @@ async def revision_name_that_another_template_has_is_a_collision(case, kind):
     case.note("revisions", await _revisions(case))
 
 
-@SUITE.case(since=36)
+@SUITE.case
 async def stateful_set_revision_without_later_defaults_replaces_no_pod(case):
     pod = template(nodeName=SHARED_NODE)
     data = {"spec": {"template": {**pod, "$patch": "replace"}}}

@@ -8,7 +8,6 @@ SUITE = Suite(
     "",
     upstream_flags={"controllers": "resourcequota,garbagecollector"},
     upstream_server_flags={},
-    upstream_gates={"DRAExtendedResource": 34},
 )
 _COMPUTE = ("pods", "count/pods", "cpu", "requests.memory", "limits.memory", "requests.ephemeral-storage")
 _GPU = "requests.example.com/gpu"
@@ -205,7 +204,7 @@ async def custom_resource_is_counted_once_it_is_served(case):
     case.note("second", await case.error_of(case.create(widgets, "second")))
 
 
-@SUITE.table({"plain": None, "extended": "true", "not-extended": "false"}, since=36)
+@SUITE.table({"plain": None, "extended": "true", "not-extended": "false"})
 async def resource_claim_usage(case, annotation):
     device_class, resource = case.scoped("class"), f"example.com/{case.namespace}"
     await case.create("DeviceClass", device_class, spec={"extendedResourceName": resource})

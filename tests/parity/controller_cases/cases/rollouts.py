@@ -6,7 +6,7 @@ from tests.parity.controller_cases.cases._workloads import image_of, running, te
 from tests.parity.controller_cases.suite import Suite
 from tests.parity.controllers.promise_log import PromiseLog
 
-SUITE = Suite("deployment,replicaset,statefulset,daemonset", upstream_gates=workloads.GATES)
+SUITE = Suite("deployment,replicaset,statefulset,daemonset")
 _PODS = 3
 
 

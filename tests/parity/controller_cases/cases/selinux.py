@@ -43,8 +43,7 @@ async def _create_pod(case, name, context, containers=(_MOUNTS,), volumes=USES_P
         "unlabeled": (csi, {}),
         "iscsi": (_iscsi, _level("s0:c2")),
         "nfs": (lambda _: NFS, _level("s0:c2")),
-    },
-    since=36,
+    }
 )
 async def selinux_conflict_is_reported(case, row):
     source, context = row
@@ -83,8 +82,7 @@ async def _note_pod_events(case, name="events"):
         ],
         "empty-options": [_MOUNTS | {"securityContext": {"seLinuxOptions": {}}}],
         "two-labels": [_MOUNTS, _MOUNTS | {"securityContext": _level("s0:c2")}],
-    },
-    since=36,
+    }
 )
 async def label_comes_from_the_containers_that_mount_the_volume(case, containers):
     await _create_labeled_pod_with_volume(case)
@@ -101,7 +99,7 @@ async def pvc_that_names_a_foreign_pv_causes_no_conflict(case):
     await _note_pod_events(case)
 
 
-@SUITE.case(since=36)
+@SUITE.case
 async def conflict_is_reported_once_the_driver_supports_labels(case):
     await _create_labeled_pod_with_volume(case, supported=False)
     await _create_pod(case, "second", _level("s0:c2"))
@@ -112,7 +110,7 @@ async def conflict_is_reported_once_the_driver_supports_labels(case):
     case.note("supported", [line for line in await case.events() if line.count("s0:c") == 2])
 
 
-@SUITE.case(since=36)
+@SUITE.case
 async def conflicts_are_reported_once_the_pvc_is_bound(case):
     await case.create("CSIDriver", case.scoped("driver"), spec={"seLinuxMount": True})
     for number in range(3):

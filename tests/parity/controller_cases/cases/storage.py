@@ -19,7 +19,6 @@ from tests.parity.controllers.steps import SHARED_NODE
 SUITE = Suite(
     "persistentvolume-binder,persistentvolume-expander,pv-protection,pvc-protection,ephemeral-volume,"
     "volumeattributesclass-protection-controller",
-    upstream_gates={"PersistentVolumeClaimUnusedSinceTime": 36},
     upstream_flags={"pvclaimbinder-sync-period": "1s"},
     # Its plugin would add the finalizers before the controllers can.
     server_flags={"disable-admission-plugins": "ServiceAccount,StorageObjectInUseProtection"},
@@ -160,7 +159,7 @@ async def ephemeral_pvc_cannot_be_created(case, write):
     case.note("events", await case.events())
 
 
-@SUITE.case(since=36)
+@SUITE.case
 async def unused_condition_follows_the_pods(case):
     await case.create(PVC, "pending", spec=pvc_spec(case) | {"volumeName": "missing"})
     await create_pv(case, csi(case))
@@ -176,8 +175,7 @@ async def unused_condition_follows_the_pods(case):
     await case.set_status("Pod", "pod", phase="Succeeded")
     await note_condition("finished", "True")
     conditions = await case.get(PVC, "pending", "status.conditions")
-    case.note("pending", conditions, accepted="unused-pending-pvc")
-    assert case.is_upstream or not conditions
+    case.note("pending", conditions)
 
 
 @SUITE.table({"succeeded": {"phase": "Succeeded"}, "failed": {"phase": "Failed", "message": "no access"}})

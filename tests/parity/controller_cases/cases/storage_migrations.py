@@ -32,8 +32,7 @@ async def _is_discovered(case):
 SUITE = Suite(
     "",
     upstream_flags={"controllers": "svm,garbagecollector"},
-    upstream_gates={"StorageVersionMigrator": 35},
-    upstream_server_flags={"runtime-config": "api/beta=true"},
+    upstream_server_flags={},
     setup=_create_crds,
 )
 
@@ -60,7 +59,7 @@ async def _finish(case, kind, name="first"):
     return await _result(case, name)
 
 
-@SUITE.table({"namespaced": "Secret", "cluster-scoped": "ClusterRole"}, since=36)
+@SUITE.table({"namespaced": "Secret", "cluster-scoped": "ClusterRole"})
 async def current_objects_are_left_unchanged(case, kind):
     before = await case.create(kind, case.scoped("object"))
     resource = case.cluster.resources[kind]
@@ -69,7 +68,7 @@ async def current_objects_are_left_unchanged(case, kind):
     case.note("unchanged", await case.get(kind, case.scoped("object")) == before)
 
 
-@SUITE.case(since=36)
+@SUITE.case
 async def migrations_of_one_resource_all_finish(case):
     for name in ("first", "second", "third"):
         await _start(case, "", "limitranges", name)
@@ -92,7 +91,7 @@ async def stored_versions_are_kept_without_a_migration(case):
     case.note("stored", await case.get(_CRD, f"gizmos.{_GROUP}", "status.storedVersions"))
 
 
-@SUITE.case(since=36)
+@SUITE.case
 async def custom_resources_are_rewritten_and_stored_versions_trimmed(case):
     widgets = await _create_outdated_object(case, "Widget")
     before = await case.get(widgets, "object", "metadata")
@@ -104,7 +103,7 @@ async def custom_resources_are_rewritten_and_stored_versions_trimmed(case):
     case.note("stored", await case.get(_CRD, f"widgets.{_GROUP}", "status.storedVersions"))
 
 
-@SUITE.case(since=36)
+@SUITE.case
 async def admission_policy_rejects_the_rewrite(case):
     gadgets = await _create_outdated_object(case, "Gadget")
     await case.reject("UPDATE-gadgets")
@@ -118,15 +117,14 @@ async def admission_policy_rejects_the_rewrite(case):
 
 
 @SUITE.table(
-    {"create-only": ("authentication.k8s.io", "tokenreviews"), "read-only": ("", "componentstatuses")},
-    since=36,
+    {"create-only": ("authentication.k8s.io", "tokenreviews"), "read-only": ("", "componentstatuses")}
 )
 async def resource_without_storage_fails(case, resource):
     await _start(case, *resource)
     case.note("conditions", await _result(case))
 
 
-@SUITE.case(since=36, slow=True)
+@SUITE.case(slow=True)
 async def unknown_resource_fails_after_a_minute(case):
     await _start(case, _GROUP, "things")
     await case.settle(20)
