@@ -2,7 +2,7 @@
 
 import contextlib
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Protocol, TextIO
 
 from kubeforge import terminal, waiting
@@ -32,6 +32,19 @@ class Reporter(Protocol):
         ...
 
     def close(self) -> None: ...
+
+
+@contextlib.contextmanager
+def stage(view: Reporter, name: str, note: str = "") -> Iterator[None]:
+    """Report work that is no step of a plan."""
+    started_at = waiting.now()
+    view.stage_started(name)
+    try:
+        yield
+    except BaseException:
+        view.stage_failed(name, waiting.now() - started_at)
+        raise
+    view.stage_ended(name, waiting.now() - started_at, note)
 
 
 class SilentReporter:

@@ -8,7 +8,7 @@ from typing import Annotated
 
 import typer
 
-from kubeforge import errors, waiting
+from kubeforge import errors, progress
 from kubeforge.air_gap import check, save
 from kubeforge.cli import common, help, inventories, signals
 from kubeforge.config import software
@@ -88,15 +88,12 @@ def save_file(
     cluster_inventory = _open_inventory(inventory, file)
     if images and cluster_inventory.settings.container_runtime.endpoint:
         raise errors.UsageError("--image needs KubeForge's containerd, and container_runtime.endpoint is set")
-    started_at = waiting.now()
-    with signals.interrupt_on_signals(), contextlib.closing(common.create_reporter(plain=plain)) as view:
-        view.stage_started("save")
-        try:
-            result = save.run(cluster_inventory, file, request, lambda text: view.step("", text))
-        except BaseException:
-            view.stage_failed("save", waiting.now() - started_at)
-            raise
-        view.stage_ended("save", waiting.now() - started_at, "")
+    with (
+        signals.interrupt_on_signals(),
+        contextlib.closing(common.create_reporter(plain=plain)) as view,
+        progress.stage(view, "save"),
+    ):
+        result = save.run(cluster_inventory, file, request, lambda text: view.step("", text))
     common.print_warnings(result.notes)
     common.print_lines(
         [

@@ -10,7 +10,7 @@ import typer
 from rich import table
 
 from control_plane.api.resources import PODS
-from kubeforge import api_session, errors, progress, waiting
+from kubeforge import api_session, errors, progress
 from kubeforge.cli import common, help, inventories, machine_lookup, output
 from kubeforge.images import (
     archives,
@@ -320,17 +320,8 @@ def _images_in_use(state: states.ClusterState) -> tuple[str, ...]:
 
 @contextlib.contextmanager
 def _progress_stage(description: str, plain: bool) -> Iterator[progress.Reporter]:
-    view, start_time = common.create_reporter(plain=plain), waiting.now()
-    view.stage_started(description)
-    try:
+    with contextlib.closing(common.create_reporter(plain=plain)) as view, progress.stage(view, description):
         yield view
-    except BaseException:
-        view.stage_failed(description, waiting.now() - start_time)
-        raise
-    else:
-        view.stage_ended(description, waiting.now() - start_time, "")
-    finally:
-        view.close()
 
 
 def _new_table(*headings: str) -> table.Table:

@@ -1,5 +1,6 @@
 """`kubeforge up`: from an inventory to a running cluster."""
 
+import re
 import shlex
 import shutil
 from collections.abc import Sequence
@@ -103,7 +104,13 @@ def up(
                     packages=packages or "",
                 )
 
-        results = execution.asking(apply, given)
+        try:
+            results = execution.asking(apply, given)
+        except errors.KubeforgeError as error:
+            if plan and error.hint:  # Without the plan, the suggested command would apply anything.
+                bound = f"kubeforge up --plan {shlex.quote(str(plan))}"
+                error.hint = re.sub(r"kubeforge up(?= --(?!plan)|;|$)", lambda _: bound, error.hint)
+            raise
         machines = limited_runs.machines_within_limit(results[Machines].inventory, run_scope).machines
         if not until:
             _install_tools(results[Machines], state, machines)

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import msgspec
 
-from kubeforge import waiting
+from kubeforge import progress
 from kubeforge.addons import sources
 from kubeforge.change import saved_plan
 from kubeforge.change.review import Review
@@ -56,14 +56,8 @@ def check(saved: SavedPlan, context: Context, inventory: Inventory, packages: Se
 
     Raises: review.StalePlan with what differs, or errors.KubeforgeError as `kubeforge plan` does.
     """
-    view, started_at = context.reporter, waiting.now()
-    view.stage_started("plan")
-    try:
+    with progress.stage(context.reporter, "plan", "the saved plan still holds"):
         _check(saved, context, inventory, packages)
-    except BaseException:
-        view.stage_failed("plan", waiting.now() - started_at)
-        raise
-    view.stage_ended("plan", waiting.now() - started_at, "the saved plan still holds")
     return saved.review
 
 

@@ -30,7 +30,7 @@ async def create(api: rest.Client, obj: Object, manager: str) -> None:
             await _send(api, "PATCH", obj, manager, dry_run=False)
             return
         except api_errors.StatusError as error:
-            if not api_errors.is_not_found(error) or not (is_custom):
+            if not api_errors.is_not_found(error) or not is_custom:
                 raise
             await wait.sleep("waiting until the CRD is served", error=error)
 

@@ -10,15 +10,12 @@ from control_plane.api.data_sources import SNAPSHOT_CLASSES
 from control_plane.api.meta import Object, annotations_of, name_of
 from control_plane.api.resources import GroupVersionResource
 from control_plane.client import rest
-from kubeforge import waiting
 
 CRDS: Final = GroupVersionResource(
     "apiextensions.k8s.io", "v1", "customresourcedefinitions", "CustomResourceDefinition", False
 )
 _CONTROLLER_GEN_ANNOTATION: Final = "controller-gen.kubebuilder.io/version"
 _DEFAULT_CLASS_ANNOTATION: Final = "snapshot.storage.kubernetes.io/is-default-class"
-_SERVED_SECONDS: Final = 20.0
-_POLL: Final = 0.1
 
 
 async def is_third_party_crd(api: rest.Client, obj: Object, label: tuple[str, str]) -> bool:
@@ -49,19 +46,3 @@ async def has_other_default_class(api: rest.Client, driver: str, our_class: str)
         and annotations_of(snapshot_class).get(_DEFAULT_CLASS_ANNOTATION) == "true"
         for snapshot_class in classes
     )
-
-
-async def create(api: rest.Client, resource: GroupVersionResource, obj: Object, namespace: str) -> None:
-    """Create an object, retrying until the API servers serve its new CRD.
-
-    Raises: StatusError, Unavailable.
-    """
-    wait = waiting.ProgressTimeout(_SERVED_SECONDS, _POLL)
-    while True:
-        try:
-            await api.create(resource, obj, namespace)
-            return
-        except api_errors.StatusError as error:
-            if not api_errors.is_not_found(error) or resource.group != SNAPSHOT_CLASSES.group:
-                raise
-            await wait.sleep("waiting until the CRD is served", error=error)

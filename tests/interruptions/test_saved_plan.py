@@ -79,6 +79,14 @@ def test_replaced_pods_are_no_difference_but_a_new_workload_is(harness):
 
 
 @pytest.mark.tier3
+def test_suggested_command_stays_bound_to_the_plan(harness):
+    with harness.site(OPERATIONS["last-workers"]) as site:
+        save(site)
+        code, output = run_with_output(site, "up --plan {directory}/plan.json")
+        assert code and "kubeforge up --plan /" in " ".join(output.split()), output
+
+
+@pytest.mark.tier3
 def test_interrupted_run_continues_with_the_same_plan_until_another_inventory_is_applied(harness):
     with harness.site(OPERATIONS["settings"]) as site:
         save(site)

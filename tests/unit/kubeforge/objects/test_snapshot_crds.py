@@ -4,12 +4,11 @@ from typing import Any, cast
 
 import pytest
 
-from control_plane.api.data_sources import SNAPSHOT_CLASSES
 from control_plane.api.errors import StatusError, generic_not_found
 from control_plane.api.meta import Object
 from control_plane.api.resources import GroupVersionResource
 from control_plane.client.rest import Client, ObjectList
-from kubeforge.objects import manifests, snapshot_crds
+from kubeforge.objects import applying, manifests, snapshot_crds
 
 _OURS = {"app.kubernetes.io/managed-by": "kubeforge"}
 _DEFAULT = {"snapshot.storage.kubernetes.io/is-default-class": "true"}
@@ -30,10 +29,11 @@ class Api:
     async def list(self, resource: GroupVersionResource) -> ObjectList:
         return ObjectList(list(self.objects), "1", "")
 
-    async def create(self, *_: Any) -> None:
+    async def raw(self, *_: Any, **__: Any) -> bytes:
         if self.missing:
             self.missing -= 1
             raise generic_not_found()
+        return b"{}"
 
 
 def _make_crd(labels: Object, **annotations: str) -> Object:
@@ -71,11 +71,11 @@ async def test_other_default_snapshot_class_of_driver_is_detected(name: str, fou
 
 
 async def test_snapshot_class_creation_waits_until_crd_is_served(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(snapshot_crds, "_POLL", 0)
-    api = Api(missing=2)
-    await snapshot_crds.create(cast(Client, api), SNAPSHOT_CLASSES, {}, "")
+    monkeypatch.setattr(applying, "_POLL_SECONDS", 0)
+    api, metadata = Api(missing=2), {"name": "x", "namespace": "gone"}
+    snapshot_class = {"apiVersion": "snapshot.storage.k8s.io/v1", "kind": "VolumeSnapshotClass"}
+    await applying.create(cast(Client, api), snapshot_class | {"metadata": {"name": "x"}}, "tests")
     assert api.missing == 0
+    service = {"apiVersion": "v1", "kind": "Service", "metadata": metadata}
     with pytest.raises(StatusError):
-        await snapshot_crds.create(
-            cast(Client, Api(missing=1)), GroupVersionResource("", "v1", "services", "Service"), {}, "gone"
-        )
+        await applying.create(cast(Client, Api(missing=1)), service, "tests")
