@@ -11,6 +11,7 @@ from pathlib import Path
 import yaml
 
 from kubeforge.inventory import load
+from kubeforge.inventory.model import Inventory
 from kubeforge.providers import interface, provisioning
 from kubeforge.providers.libvirt import model
 from kubeforge.providers.libvirt.virsh import Virsh
@@ -43,9 +44,11 @@ class VmCluster(Cluster):
         assert provider is not None
         return provider
 
-    def create(self) -> None:
-        """Creates or starts the VM, and installs nothing."""
-        self._provider.ensure(provisioning.machine_specs(load.load(self.inventory)), print)
+    def create(self) -> Inventory:
+        """Creates or starts the VM, installs nothing, and returns the inventory with its connection."""
+        inventory = load.load(self.inventory)
+        machines = self._provider.ensure(provisioning.machine_specs(inventory), print)
+        return provisioning.add_connection_details(inventory, machines, states.ClusterState(self.state))
 
     def run_shell(self, script: str, expect: int | None = 0) -> str:
         """Runs a script as root."""

@@ -3,8 +3,6 @@
 import contextlib
 from pathlib import Path
 
-from kubeforge.inventory import load
-from kubeforge.providers import provisioning
 from kubeforge.providers.libvirt.virsh import Virsh
 from kubeforge.rollout import boots, machine_updates
 from kubeforge.ssh import client as ssh
@@ -15,9 +13,7 @@ from tests.vm import machine
 
 def test_kernel_update_is_found_installed_and_booted(virsh: Virsh, directory: Path) -> None:
     with machine.define_vm_cluster(virsh, directory, "kernel", "10.79.202", {}) as vm:
-        vm.create()
-        state = states.ClusterState(vm.state)
-        inventory = provisioning.with_connections(load.load(vm.inventory), state)
+        inventory, state = vm.create(), states.ClusterState(vm.state)
         (node,) = inventory.machines
         old_kernel, old_boot = vm.run_shell("uname -r"), boots.read(node, state)
 
