@@ -110,8 +110,21 @@ def _build_pod(number: int) -> dataset.Object:
         "command": ["httpd", "-f", "-p", "8080", "-h", "/etc"],
         "readinessProbe": {"httpGet": {"path": "/hostname", "port": 8080}, "timeoutSeconds": 10},
         "resources": {"requests": {"cpu": "5m", "memory": "8Mi"}},
+        "volumeMounts": [{"name": "token", "mountPath": "/var/run/secrets/kubernetes.io/serviceaccount"}],
     }
-    spec = {"nodeName": NODE, "serviceAccountName": "workload", "containers": [container]}
+    # The usual token volume is spelled out, because some builds of the API server add sources to it.
+    sources = [
+        {"serviceAccountToken": {"path": "token", "expirationSeconds": 3607}},
+        {"configMap": {"name": "kube-root-ca.crt"}},
+        {"downwardAPI": {"items": [{"path": "namespace", "fieldRef": {"fieldPath": "metadata.namespace"}}]}},
+    ]
+    spec = {
+        "nodeName": NODE,
+        "serviceAccountName": "workload",
+        "automountServiceAccountToken": False,
+        "containers": [container],
+        "volumes": [{"name": "token", "projected": {"sources": sources}}],
+    }
     return {"metadata": {"name": f"web-{number}"}, "spec": spec}
 
 
