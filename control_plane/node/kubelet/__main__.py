@@ -1,8 +1,9 @@
 """Entry point: ``kubelet``, ``python -m control_plane.node.kubelet``."""
 
-import json
 import logging
 import sys
+
+import msgspec
 
 from control_plane.component_base import app, flags, logs, process_title
 from control_plane.node.kubelet import config, kubelet, options
@@ -23,10 +24,9 @@ def main() -> int:
             logging_settings.verbosity or values.get_int("v"),
             logging_settings.format or values.get_string("logging-format"),
         )
+    effective = msgspec.json.encode(config.to_configz_object(kubelet_options.config)).decode()
     log = logging.getLogger("kubelet")
-    log.info(
-        "Effective KubeletConfiguration: %s", json.dumps(config.to_configz_object(kubelet_options.config))
-    )
+    log.info("Effective KubeletConfiguration: %s", effective)
     for warning in config.ineffective_setting_warnings(kubelet_options.config):
         log.warning(warning)
     app.adjust_oom_score(kubelet_options.config.oom_score_adj)

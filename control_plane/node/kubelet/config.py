@@ -134,7 +134,7 @@ def to_configz_object(config: KubeletConfiguration) -> dict[str, Any]:
                 field.encode_name: encode(getattr(value, field.name))
                 for field in msgspec.structs.fields(value)
             }
-        return list(value) if isinstance(value, tuple) else value
+        return [encode(item) for item in value] if isinstance(value, tuple) else value
 
     masked_headers = dict.fromkeys(config.static_pod_url_header, (MASKED,))
     document: dict[str, Any] = encode(msgspec.structs.replace(config, static_pod_url_header=masked_headers))

@@ -1,5 +1,6 @@
 """The configuration file and the flags that override it."""
 
+import json
 from pathlib import Path
 
 import pytest
@@ -272,3 +273,9 @@ def test_node_ip_is_normalized_and_invalid_entries_are_skipped(text: str, addres
 def test_node_ip_must_be_one_address_or_a_dual_stack_pair(text: str) -> None:
     with pytest.raises(UsageError, match="bad --node-ip"):
         options.build_options(options.FLAGS.parse([f"--node-ip={text}"]))
+
+
+def test_effective_configuration_with_nested_lists_is_plain_json() -> None:
+    reserved = [{"numaNode": 0, "limits": {"memory": "1Gi"}}]
+    parsed = load(f"reservedMemory: {json.dumps(reserved)}\n")
+    assert json.loads(json.dumps(config.to_configz_object(parsed)))["reservedMemory"] == reserved
