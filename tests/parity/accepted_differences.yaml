@@ -203,17 +203,15 @@ Controllers and scheduler:
     reason: The nominated node and the victims are the same.
 
 Kubelet:
-  - name: status-history
-    kind: version
-    ours: >-
-      A container keeps its `lastState` and `restartCount` when the runtime no longer has the earlier container,
-      and a pod stays `Initialized`.
-    upstream: In 1.34, these follow what the runtime still has.
-    reason: Upstream keeps them since 1.36.
+  - name: init-last-state
+    kind: cosmetic
+    ours: An init container or sidecar that is stopped because its sandbox has died keeps that exit as its `lastState`.
+    upstream: It removes the container before it has reported the exit.
+    reason: The exit explains the restart.
   - name: restart-counted-twice
     kind: cosmetic
     ours: Replacing a container whose state is unknown counts as one restart.
-    upstream: In 1.36, it counts as two.
+    upstream: It counts as two.
     reason: The container was restarted once.
   - name: waiting-last-state
     kind: cosmetic
@@ -249,11 +247,6 @@ Kubelet:
     ours: A pull secret that cannot be parsed is logged and skipped.
     upstream: It fails every pull of the pod.
     reason: The image may be public, or another pull secret may be valid.
-  - name: quoted-header-line
-    kind: version
-    ours: The Event about a malformed header in a probe's response quotes that line.
-    upstream: In 1.34, it has the raw line.
-    reason: Upstream 1.36 quotes it.
   - name: hook-fallback-event
     kind: cosmetic
     ours: An HTTPS hook that succeeds over HTTP causes a `LifecycleHTTPFallback` Event.
@@ -338,26 +331,6 @@ Node resources and volumes:
     ours: The usage of an `emptyDir` or ConfigMap volume counts only what is in it.
     upstream: It also counts the volume's directory.
     reason: That is one inode and at most a few blocks.
-  - name: container-page-faults
-    kind: version
-    ours: The Summary API has the page faults and the available memory that the runtime reports for a container.
-    upstream: In 1.34, it leaves them out.
-    reason: Upstream 1.36 reports them.
-  - name: projected-link-owner
-    kind: version
-    ours: The top-level symlink to a projected token belongs to the pod's user.
-    upstream: In 1.34, it belongs to root.
-    reason: Upstream 1.36 changes its owner too.
-  - name: user-namespace-size
-    kind: version
-    ours: A pod's user namespace has `userNamespaces.idsPerPod` IDs.
-    upstream: In 1.34.3, it has 65536.
-    reason: Upstream 1.36 follows the setting.
-  - name: claim-device-status
-    kind: version
-    ours: A pod's status shows the health of its ResourceClaims' devices, and the PodResources API lists each claim once.
-    upstream: In 1.34, the health is missing, and a claim is listed once for each request that the container names.
-    reason: Upstream 1.36 does both.
 
 Registry and admission:
   - name: repeated-deletion

@@ -24,28 +24,20 @@ def unexplained_differences(scenario: Scenario, upstream: Outcome, ours: Outcome
 def _find_accepted_difference(scenario: Scenario, key: str, upstream: Outcome, ours: Outcome) -> str | None:
     stage, _, field = key.partition(".")
     upstream_value, our_value = upstream.get(key, ""), ours.get(key, "")
-    has_restarted = key.replace(".lastState", ".restartCount") in ours or scenario.kind == "ephemeral"
     if (
-        field.endswith(".lastState")
+        field == "target.lastState"
+        and scenario.kind in ("init", "sidecar")
+        and scenario.fault == "sandbox-dead"
         and not upstream_value
         and our_value.startswith("terminated")
-        and has_restarted
     ):
-        return "status-history"
-    if (
-        field == "target.restartCount"
-        and scenario.fault == "unknown"
-        and (upstream_value, our_value) == ("", "1")
-    ):
-        return "status-history"
+        return "init-last-state"
     if (
         field == "target.restartCount"
         and scenario.fault == "unknown"
         and (upstream_value, our_value) == ("2", "1")
     ):
         return "restart-counted-twice"
-    if field == "Initialized" and not our_value and stage != "start" and scenario.fault in ("wiped", "lost"):
-        return "status-history"
     if (
         field == "target.lastState"
         and scenario.fault == "stuck-created"
@@ -78,9 +70,6 @@ def _find_accepted_difference(scenario: Scenario, key: str, upstream: Outcome, o
             else upstream_value.replace("FailedPreStopHook{target} ", "")
         )
         return "host-network-hooks" if our_value == expected else None
-    if field.endswith(".warnings") and "malformed MIME header" in upstream_value:
-        unquoted = re.sub(r'line: "(.*)"$', r"line: \1", our_value).replace("\\x01", "\x01")
-        return "quoted-header-line" if unquoted == upstream_value else None
     if scenario.name == "hook-kinds" and field in ("events", "pod.warnings"):
         others = re.sub("LifecycleHTTPFallback |request to HTTPS lifecycle hook .* succeeded", "", our_value)
         return "hook-fallback-event" if others == upstream_value else None

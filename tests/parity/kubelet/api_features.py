@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from typing import Any
 
-from tests.parity.kubelet.scenarios import NAMESPACE, REGISTRY, SETUP, SINCE_1_36, TARGET, Scenario, container
+from tests.parity.kubelet.scenarios import NAMESPACE, REGISTRY, SETUP, TARGET, Scenario, container
 
 #: The node advertises one of this resource for each of these scenarios.
 SCARCE_RESOURCE = "example.test/{}"
@@ -89,20 +89,17 @@ def _update_scenarios() -> Iterator[Scenario]:
         gated = _PLAIN | {"readinessGates": [{"conditionType": "a.test/gate"}]}
         yield Scenario(f"gate-{value.lower()}", gated, update=("status", conditions))
     failed = {"status": {"phase": "Failed", "reason": "Abandoned", "message": "The node is out of service."}}
-    yield Scenario("failed-elsewhere", _PLAIN, update=("status", failed))
-    # Without cgroups, upstream can resize only containers that do not run.
-    waiting = container(
-        image=f"{REGISTRY}/absent:1", imagePullPolicy="Never", resources={"requests": {"cpu": "2m"}}
-    )
-    update = ("resize", _spec_patch(resources={"requests": {"cpu": "3m"}}))
-    yield Scenario("resize-waiting", {"containers": [waiting]}, update=update, versions=SINCE_1_36)
+    # The annotation makes upstream sync the pod at once. Otherwise its status manager, which runs every ten
+    # seconds, may set the phase back to Running first, and the pod then keeps running.
+    annotated = {"metadata": {"annotations": {"abandoned": "true"}}}
+    yield Scenario("failed-elsewhere", _PLAIN, update=("status", failed | annotated))
     rules = [{"action": "RestartAllContainers", "exitCodes": {"operator": "NotIn", "values": [0]}}]
     spec = {
         "restartPolicy": "Never",
         "initContainers": [container(SETUP)],
         "containers": [container(restartPolicy="Never", restartPolicyRules=rules), container("peer")],
     }
-    yield Scenario("restart-all", spec, fault="exit-1", versions=SINCE_1_36)
+    yield Scenario("restart-all", spec, fault="exit-1")
 
 
 def _request_scenarios() -> Iterator[Scenario]:
@@ -187,4 +184,4 @@ def scenarios() -> Iterator[Scenario]:
         "containers": [container(volumeMounts=[{"name": "data", "mountPath": "/data", "subPath": "a"}])],
         "volumes": [{"name": "data", "image": {"reference": f"{REGISTRY}/image-volume:1"}}],
     }
-    yield Scenario("image-volume", image_volume, compares_config=True, versions=SINCE_1_36)
+    yield Scenario("image-volume", image_volume, compares_config=True)

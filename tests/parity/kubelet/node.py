@@ -29,13 +29,6 @@ _SYSCTLS = {
     "kernel/keys/root_maxkeys": 1_000_000,
     "kernel/keys/root_maxbytes": 25_000_000,
 }
-#: Features that are on by default in our version, but not yet in upstream's binary.
-_NEWER_DEFAULTS = (
-    "ContainerRestartRules",
-    "HostnameOverride",
-    "KubeletCrashLoopBackOffMax",
-    "KubeletEnsureSecretPulledImages",
-)
 
 
 def prepare_machine() -> None:
@@ -96,8 +89,7 @@ class Kubelet:
             "crashLoopBackOff": {"maxContainerRestartPeriod": "1s"},
             "kubeAPIQPS": 1000,
             "kubeAPIBurst": 1000,
-            "eventRecordQPS": 1000,  # 0 would select the client's default of 5.
-            "eventBurst": 1000,
+            "eventRecordQPS": 0,
             "registryPullQPS": 0,
             "evictionHard": {"memory.available": "1Mi"},
             "imageGCHighThresholdPercent": 100,
@@ -112,7 +104,6 @@ class Kubelet:
             **(settings or {}),
         }
         if implementation.is_upstream:
-            config["featureGates"] = dict.fromkeys(_NEWER_DEFAULTS, True)
             # Upstream notices the unknown state only in a periodic sync.
             config["syncFrequency"] = "5s"
         (directory / "kubelet.json").write_text(json.dumps(config))

@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from typing import Any
 
-from tests.parity.kubelet.scenarios import ANY_VERSION, PROBE_PORT, SETUP, TARGET, Scenario, container
+from tests.parity.kubelet.scenarios import PROBE_PORT, SETUP, TARGET, Scenario, container
 
 #: The objects that these pods refer to, by resource.
 OBJECTS = {
@@ -171,10 +171,8 @@ _RESTART_SETTINGS = {
 def scenarios() -> Iterator[Scenario]:
     for name, (spec, fields) in _FEATURES.items():
         fault = "deadline" if name == "deadline" else ""
-        # Without cgroups, the kubelet of 1.36 panics when it tries to apply pod-level resources.
-        versions = range(35) if "resources" in spec else ANY_VERSION
         pod_spec = {"containers": [container(**fields)], **spec}
-        yield Scenario(name, pod_spec, fault=fault, compares_config=True, versions=versions)
+        yield Scenario(name, pod_spec, fault=fault, compares_config=True)
     for name, (pod_policy, fault, policy, rules) in _RESTART_SETTINGS.items():
         containers = [container(restartPolicy=policy, restartPolicyRules=rules), container("peer")]
         yield Scenario(

@@ -13,9 +13,6 @@ REGISTRY = "registry.test"
 IMAGE = f"{REGISTRY}/app:1"
 PROBE_PORT = 8080
 GRPC_PORT = 8081
-#: Minor versions of upstream.
-ANY_VERSION = range(99)
-SINCE_1_36 = range(36, 99)
 #: The container that a fault hits.
 TARGET = "target"
 #: An init container that always exits with 0 at once.
@@ -82,8 +79,6 @@ class Scenario:
     compares_messages: bool = False
     #: Keys of the outcome that contain one of these texts are left out.
     ignored: tuple[str, ...] = ()
-    #: The minor versions of upstream that can run it.
-    versions: range = ANY_VERSION
     #: Secrets without metadata. Their names are the scenario's with ``-0``, ``-1`` and so on.
     secrets: list[dict[str, Any]] = field(default_factory=list)
     #: What its containers have logged when they start.

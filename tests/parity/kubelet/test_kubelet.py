@@ -18,8 +18,6 @@ from tests.parity.kubelet import (
     scenarios,
     volume_features,
 )
-from tests.parity.kubelet.scenarios import ANY_VERSION
-from tests.support import releases
 
 RECORDING = Path(__file__).with_name("upstream.json")
 ALL = {
@@ -73,7 +71,7 @@ _ALWAYS_SAMPLED = (
 SAMPLE = [
     scenario
     for name, scenario in ALL.items()
-    if name in _ALWAYS_SAMPLED or (zlib.crc32(name.encode()) % 17 == 0 and scenario.versions == ANY_VERSION)
+    if name in _ALWAYS_SAMPLED or zlib.crc32(name.encode()) % 17 == 0
 ]
 
 
@@ -94,9 +92,7 @@ def assert_same(upstream: harness.Outcomes, ours: harness.Outcomes) -> None:
 
 @pytest.mark.long
 def test_kubelet_scenarios_match_upstream(upstream, ours, tmp_path):
-    minor_version = int(releases.upstream_version().split(".")[1])
-    runnable = [scenario for scenario in ALL.values() if minor_version in scenario.versions]
-    run = functools.partial(harness.run, scenarios=runnable)
+    run = functools.partial(harness.run, scenarios=list(ALL.values()))
     expected = run(upstream, directory=tmp_path / "upstream")
     outcomes.write_recording(RECORDING, {scenario.name: expected[scenario.name] for scenario in SAMPLE})
     assert_same(expected, run(ours, directory=tmp_path / "ours", expected=expected))

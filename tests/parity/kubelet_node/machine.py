@@ -47,7 +47,15 @@ def prepare() -> None:
 
 def set_used_memory(used: int) -> None:
     free = (MEMORY - used) // 1024
-    _write("meminfo", f"MemTotal: {MEMORY // 1024} kB\nMemFree: {free} kB\nSwapTotal: 0 kB\nSwapFree: 0 kB")
+    huge_pages = NUMA_NODES * _HUGE_PAGES_PER_NODE * 2048
+    amounts = {
+        "MemTotal": MEMORY // 1024,
+        "MemFree": free,
+        "SwapTotal": 0,
+        "SwapFree": 0,
+        "Hugetlb": huge_pages,
+    }
+    _write("meminfo", "\n".join(f"{name}: {amount} kB" for name, amount in amounts.items()))
     empty = ("file", "inactive_file", "total_cache", "total_inactive_file")
     _write("memory.stat", "\n".join([f"anon {used}", f"total_rss {used}", *(f"{name} 0" for name in empty)]))
     _write("memory.usage", used)

@@ -68,8 +68,6 @@ class Session:
             "nodeStatusReportFrequency": "5m",
         }
         document = json.loads(path.read_text()) | shared | settings
-        if self.implementation.is_upstream:
-            document["featureGates"]["ResourceHealthStatus"] = True  # Off by default in 1.34.
         path.write_text(json.dumps(document))
         await kubelet.start()
         self._kubelet = kubelet

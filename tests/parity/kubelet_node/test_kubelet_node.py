@@ -1,12 +1,10 @@
 """Our kubelet manages its node's resources, devices and volumes as upstream's does. Needs root."""
 
 import functools
-import json
 from pathlib import Path
 
 from tests.parity import outcomes
 from tests.parity.kubelet_node import accepted, harness, placement, scenarios
-from tests.support import releases
 
 RECORDING = Path(__file__).with_name("upstream.json")
 _SAMPLED = (
@@ -34,7 +32,7 @@ def _assert_same(expected: harness.Outcomes, actual: harness.Outcomes) -> None:
 def test_kubelet_node_scenarios_match_upstream(upstream, ours, tmp_path):
     observed = _completed(harness.run(upstream, scenarios.ALL, tmp_path / "upstream"))
     outcomes.write_recording(RECORDING, {name: observed[name] for name in _SAMPLED})
-    expected = accepted.adjust(observed, releases.upstream_version())
+    expected = accepted.adjust(observed)
     _assert_same(expected, harness.run(ours, scenarios.ALL, tmp_path / "ours", expected))
 
 
@@ -48,8 +46,6 @@ def test_kubelet_resumes_from_the_checkpoints_of_upstream(upstream, ours, tmp_pa
 
 
 def test_kubelet_node_sample_matches_recorded_upstream_outcomes(ours, tmp_path):
-    expected = accepted.adjust(
-        outcomes.read_recording(RECORDING), json.loads(RECORDING.read_text())["version"]
-    )
+    expected = accepted.adjust(outcomes.read_recording(RECORDING))
     sample = {name: scenarios.ALL[name] for name in _SAMPLED}
     _assert_same(expected, harness.run(ours, sample, tmp_path, expected))
