@@ -64,12 +64,11 @@ def site(cluster: Cluster, tmp_path: Path) -> Iterator[SimpleNamespace]:
         images = stack.enter_context(contextlib.closing(registry.Registry(0, pair, address=HOST)))
         for name in ("first", "second"):
             images.add(name, "1", next(cluster.state.glob("bundle/*/images/busybox.tar")))
+        claims = {"iss": url, "aud": "k8s", "sub": "ann", "exp": time.time() + 7200}
         yield SimpleNamespace(
             url=url,
             registry=images.host,
-            token=jwt.encode(
-                {"iss": url, "aud": "k8s", "sub": "ann", "exp": time.time() + 7200}, key, "ES256"
-            ),
+            token=jwt.encode(claims, jwt.Key.load(certs.pem(key), "ES256"), "ES256"),
             logs=stack.enter_context(contextlib.closing(log_stores.Loki(HOST, 0, context))),
             s3=stack.enter_context(minio.serve(tmp_path / "minio", HOST, certificates=tmp_path)),
         )
@@ -89,7 +88,7 @@ def test_one_setting_makes_everything_trust_the_company_until_it_is_removed(
     flags = {"oidc-issuer-url": site.url, "oidc-client-id": "k8s", "oidc-signing-algs": "ES256"}
     manifest = {"url": f"{site.url}/app.yaml", "sha256": hashlib.sha256(MANIFEST).hexdigest()}
     settings = {
-        "addons": {"app": {"manifests": [manifest]}},
+        "addons": [{"name": "app", "manifests": [manifest]}],
         "backup": {"target": f"s3://{minio.BUCKET}/trust", "s3": site.s3},
         "logs": {"store": "loki", "url": f"https://{HOST}:{site.logs.port}"},
         "component_flags": {"kube-apiserver": flags},

@@ -18,7 +18,8 @@ def test_accepted_upstream_differences_have_unique_names():
 
 def test_parity_outcomes_are_recorded_only_when_requested(tmp_path, monkeypatch):
     path = tmp_path / "upstream.json"
-    monkeypatch.setattr(releases, "upstream_version", lambda: "1.34.3")
+    monkeypatch.setattr(releases, "peer_directory", lambda: tmp_path)
+    monkeypatch.setattr(releases, "upstream_version", lambda directory: "1.37.3")
     monkeypatch.delenv("PARITY_RECORD", raising=False)
     outcomes.write_recording(path, {"a": 1})
     assert not path.exists()
