@@ -186,7 +186,7 @@ class EvictionManager:
         pods = self._observe_pods_memory()
         return {
             **({"allocatableMemory.available": pods} if pods is not None else {}),
-            "memory.available": observation(memory.available, memory.capacity),
+            "memory.available": observation(memory.available, memory.capacity - memory.huge_pages),
             **{
                 f"{name}.available": observation(disk.available, disk.capacity)
                 for name, disk in disk_stats.items()

@@ -12,7 +12,7 @@ from control_plane.client import rest
 from control_plane.client.config import ClientConfig
 from control_plane.component_base.flags import UsageError
 from control_plane.lib.clock import FakeClock
-from control_plane.node.kubelet import event_reporter
+from control_plane.node.kubelet import event_reporter, machine
 from control_plane.node.kubelet.assembly import loops, parts
 from control_plane.node.kubelet.assembly import node as assembly_node
 from control_plane.node.kubelet.node import facts
@@ -204,3 +204,14 @@ async def test_configz_names_the_cgroup_driver_that_the_runtime_chose(tmp_path: 
         kubelet = parts.build_kubelet(make_host(tmp_path, cgroupDriver="systemd"), None, group)
     response = await kubelet.listener._handle_configz(cast(Any, None))
     assert msgspec.json.decode(response.body)["kubeletconfig"]["cgroupDriver"] == "cgroupfs"
+
+
+async def test_percentage_of_memory_leaves_out_huge_pages(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    memory = machine.Memory(capacity=1000, usage=100, working_set=100, huge_pages=600)
+    monkeypatch.setattr(machine, "memory_stats", lambda: memory)
+    async with asyncio.TaskGroup() as group:
+        kubelet = parts.build_kubelet(make_host(tmp_path), None, group)
+    observed = kubelet.storage.eviction.observe_signals()["memory.available"]
+    assert (observed.available, observed.capacity) == (300, 400)
