@@ -106,11 +106,14 @@ def test_one_setting_makes_everything_trust_the_company_until_it_is_removed(
     print(cluster.up())
 
     assert cluster.get("configmap", "downloaded", namespace="default")
-    cluster.apply(pod("first", container("true", image=f"{site.registry}/first:1")), namespace="default")
-    cluster.wait("pod/first", condition="jsonpath={.status.phase}=Succeeded", namespace="default")
+    cluster.apply(
+        pod("first", container("sleep", "1d", image=f"{site.registry}/first:1")), namespace="default"
+    )
+    cluster.wait("pod/first", condition="condition=Ready", namespace="default")
     review = {"apiVersion": "authentication.k8s.io/v1", "kind": "TokenReview", "spec": {"token": site.token}}
     assert f"{site.url}#ann" in cluster.kubectl("create", "-f", "-", "-o", "json", text=json.dumps(review))
     eventually(lambda: site.logs.lines, what="logs")
+    cluster.on("cp1", "systemctl start cluster-backup", seconds=300)
     saved = cluster.kubeforge("backup", "--list").stdout.split()[-1]
     assert saved.startswith("s3://") and "is intact" in cluster.kubeforge("backup", "--verify", saved).stdout
     cluster.on("w1", f"{apt_download} && rm /tmp/app.yaml")
