@@ -102,7 +102,7 @@ def test_one_setting_makes_everything_trust_the_company_until_it_is_removed(
 
     write_settings(cluster, trusted_cas="{{ lookup('file', 'company-ca.crt') }}", **settings)
     print(cluster.kubeforge("plan", seconds=600, expect=2).stdout)
-    killing.kill_at_random_step(cluster, "up", steps=3, after="cp2")
+    killing.kill_at_random_step(cluster, "up", steps=3, after="changed: containerd")
     print(cluster.up())
 
     assert cluster.get("configmap", "downloaded", namespace="default")
