@@ -243,7 +243,7 @@ SUITE.table(
         "failed-metric-blocks-scale-down": Row([_TOTAL, _CPU], "1m 1m"),
         "failed-metric-allows-scale-up": Row([_TOTAL, _CPU], "90m 90m"),
         "above-maximum": Row([_CPU], replicas=30),
-        "below-minimum": Row([_CPU], spec={"minReplicas": 3}),
+        "below-minimum": Row([_CPU], replicas=2, spec={"minReplicas": 3}),
         "scaled-to-zero-by-hand": Row([_SHARED], "", ("35",)),
         "default-rate-limit": Row([_SHARED], values=("900",)),
         "maximum": Row([_SHARED], values=("900",), spec={"maxReplicas": 3}),
