@@ -24,6 +24,7 @@ not_in_nav: |
   /project/
   /api-differences.md
   /limits.md
+  /gateway-limits.md
   /internals.md
   /new-kubernetes-version.md
   /private-apis.md
@@ -82,7 +83,6 @@ nav:
       - ingress-nginx.md
       - gateway-api.md
       - gateway-tenants.md
-      - gateway-limits.md
       - storage.md
       - images.md
       - air-gap.md

@@ -1,4 +1,8 @@
-"""Recognizes a crash loop that waiting will not end, and reads the container's last log lines."""
+"""Recognizes a crash loop that waiting will not end, and reads the container's last log lines.
+
+Programs often crash until their database is up. So a crash loop gets a tenth of the add-on's timeout, and
+half of it while another workload of the add-on or of the container's namespace is starting.
+"""
 
 from collections.abc import Collection, Iterable, Sequence
 

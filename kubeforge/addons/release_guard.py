@@ -3,6 +3,8 @@
 Users of the release's namespace can edit its records. Helm deletes the objects that a record lists, and an
 uninstall creates those of its hooks. Beyond what such users could do themselves, both need evidence that they
 cannot forge: Helm's annotations on the live object, and the checksums of hooks in our own record.
+A release without such checksums is upgraded once, which records them. An upgrade ignores objects with
+`helm.sh/resource-policy: keep`.
 """
 
 from collections.abc import Collection, Iterable
