@@ -27,6 +27,7 @@ not_in_nav: |
   /gateway-limits.md
   /internals.md
   /new-kubernetes-version.md
+  /operations-reference.md
   /private-apis.md
   /recipes.md
   /releasing.md
@@ -62,7 +63,6 @@ nav:
       - restore-namespace.md
       - volume-backups.md
       - watch.md
-      - shutdown.md
       - dashboard.md
       - logs.md
       - recovery.md

@@ -5,6 +5,9 @@
 The objects go into a development cluster. The pods are copies of one of its pods in other namespaces, and are
 only in the backup. `read` unpacks the backup, checks it, and visits every entry, and `decode` also decodes
 them. The figures are medians. The CPU time is that of the installer, without the API server's.
+
+On two shared cores, with a backup of 47 MiB, `read` took 0.18 s of CPU time, `decode` 0.64 s and the restore
+0.36 s. Each object also takes two requests to the API, which are most of the elapsed time.
 """
 
 import argparse

@@ -17,7 +17,7 @@ from tests.e2e.cluster import Cluster, run
 from tests.e2e.machines import Servers
 
 type Snapshot = dict[str, str]
-#: What may stay when a feature is removed. docs/operate.md gives the reasons.
+#: What may stay when a feature is removed. docs/operations-reference.md gives the reasons.
 KEPT_BY_UP = (
     *(
         "api CustomResourceDefinition /*.gateway.networking.k8s.io",
@@ -25,7 +25,7 @@ KEPT_BY_UP = (
     ),
     *("api ClusterRole* /system:controller:podgroup-*", "* /etc/systemd/logind.conf.d"),
 )
-#: What may stay after `down`. docs/shutdown.md gives the reasons.
+#: What may stay after `down`. docs/operations-reference.md lists it.
 KEPT_BY_DOWN = (
     *("* /var/backups/kubeforge*", "* /root/.ansible", "* /root/.ansible/tmp"),
     *("* /run/containerd", "* /run/netns", "* /run/kubeforge.lock"),

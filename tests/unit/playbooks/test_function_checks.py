@@ -18,7 +18,7 @@ LOCAL_ADDRESSES = ["127.0.0.1", "192.0.2.11", "198.51.100.11", "fe80::1"]
 
 def test_every_check_can_be_skipped_and_is_documented() -> None:
     assert set(typing.get_args(upgrade.CheckName)) == functions.FUNCTIONS.keys()
-    manual = (Path(__file__).parents[3] / "docs/rollouts.md").read_text()
+    manual = (Path(__file__).parents[3] / "docs/operations-reference.md").read_text()
     assert [name for name in functions.FUNCTIONS if f"| `{name}` |" not in manual] == []
 
 
