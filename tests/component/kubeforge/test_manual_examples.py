@@ -21,6 +21,7 @@ from kubeforge.dev.check import run
 from kubeforge.inventory import load
 from kubeforge.inventory.reader import KUBEFORGE_VARIABLES
 from kubeforge.objects.gateway_api import crds
+from tests.support import certs
 
 ROOT = Path(__file__).parents[3]
 _FENCED = re.compile(r"^( *)```(\w*)\n(.*?)^\1```$", re.DOTALL | re.MULTILINE)
@@ -98,7 +99,7 @@ def _complete_inventory(variables: dict[str, Any]) -> dict[str, Any]:
 
 
 def _load_inventory(example: Example, directory: Path) -> None:
-    (directory / "ca.crt").write_text("-----BEGIN CERTIFICATE-----")
+    (directory / "ca.crt").write_bytes(certs.pem(certs.certificate("CA", certs.new_key(), ca=True)))
     (directory / "id_ed25519").touch()
     text = example.text.replace("~/.ssh/", f"{directory}/").replace("ca.crt", f"{directory}/ca.crt")
     content = yaml.safe_load(text)

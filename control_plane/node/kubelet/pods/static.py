@@ -142,7 +142,7 @@ def build_static_pod(document: Any, source: str, node_name: str, kind: str = "fi
     if kind == "file" and _TOLERATE_ALL_NO_EXECUTE not in tolerations:
         spec["tolerations"] = [*tolerations, _TOLERATE_ALL_NO_EXECUTE]
     pod_defaults.default_pod({"spec": spec})
-    pod_defaults.default_pod_level_resources(spec)
+    pod_defaults.default_pod_level_resources(cast(meta.Object, spec))
     if kind := _referenced_api_resource({"spec": spec}):
         raise ManifestError(f"static pods may not reference {kind}")
     static_pod: v1.Pod = {
