@@ -22,9 +22,11 @@ validation: {anchors: warn, omitted_files: warn, unrecognized_links: warn}
 # Contributors' pages and the long lists are reached through links and the search.
 not_in_nav: |
   /project/
+  /advisories.md
   /api-differences.md
   /limits.md
   /gateway-limits.md
+  /installation-reference.md
   /internals.md
   /new-kubernetes-version.md
   /operations-reference.md
@@ -70,12 +72,10 @@ nav:
       - crashing-pod.md
       - known-issues.md
   - Security:
-      - security.md
       - users.md
       - certificates.md
       - hardening.md
       - threat-model.md
-      - advisories.md
   - Cluster features:
       - networking.md
       - services.md
