@@ -274,6 +274,9 @@ the address guard and keepalived use the same files:
     weight 0
     vrrp_notify_fifo /run/kubeforge-vip.fifo
   ha/cp2 keepalived: ReadWritePaths=/run
+the address guard outlives the virtual IP, to close its connections:
+  ha/cp2 keepalived: KillMode=mixed
+  bundled/cp1 keepalived: KillMode=mixed
 HAProxy closes connections only to a failing server, and only if another is ready:
   ha/cp2 /etc/haproxy/haproxy.cfg: |
     backend failing-cp3
