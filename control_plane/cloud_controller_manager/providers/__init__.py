@@ -4,6 +4,7 @@ import importlib
 
 from control_plane.cloud_controller_manager.interface import Cloud
 from control_plane.component_base.flags import UsageError
+from control_plane.lib.tls import trust
 
 NAMES = ("aws", "azure", "gcp", "metal")
 
@@ -16,5 +17,6 @@ def create_provider(name: str, config_file: str) -> Cloud:
         raise UsageError(
             f"--cloud-provider: unknown cloud provider {name!r}; valid providers: {', '.join(NAMES)}"
         )
+    trust.export_to_cloud_libraries()
     cloud: Cloud = importlib.import_module(f"{__name__}.{name}.cloud").make(config_file)
     return cloud

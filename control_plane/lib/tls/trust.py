@@ -2,6 +2,9 @@
 
 import os
 import ssl
+lazy from pathlib import Path
+
+lazy from control_plane.lib import linux_descriptors
 
 SYSTEM_BUNDLES = (
     "/etc/ssl/cert.pem",  # macOS
@@ -33,6 +36,26 @@ def load_system_cas(tls_context: ssl.SSLContext) -> None:
     """Makes a context that was built elsewhere trust what `client_context` trusts by default."""
     tls_context.set_default_verify_paths()
     _load_further_cas(tls_context)
+
+
+def read_system_bundle(preferred_file: str = "") -> bytes:
+    """Returns the system's CAs in PEM, or the content of `preferred_file` if that exists."""
+    candidates = (preferred_file, ssl.get_default_verify_paths().openssl_cafile, *SYSTEM_BUNDLES)
+    return next((Path(path).read_bytes() for path in candidates if os.path.isfile(path)), b"")
+
+
+def export_to_cloud_libraries() -> None:
+    """Makes botocore, requests and httplib2 trust the added CAs. Call it before httplib2 is imported.
+
+    Each takes one file instead of the CAs that it ships. It is kept in memory, because /tmp gets cleaned.
+    """
+    if not os.path.isfile(ADDED_CAS):
+        return
+    for name in ("REQUESTS_CA_BUNDLE", "HTTPLIB2_CA_CERTS"):
+        descriptor = linux_descriptors.open_memory("trusted-cas")
+        with open(descriptor, "wb", closefd=False) as file:
+            file.write(read_system_bundle(os.environ.get(name, "")) + b"\n" + Path(ADDED_CAS).read_bytes())
+        os.environ[name] = f"/proc/{os.getpid()}/fd/{descriptor}"
 
 
 def _load_further_cas(tls_context: ssl.SSLContext) -> None:

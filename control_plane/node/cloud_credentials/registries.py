@@ -20,6 +20,8 @@ lazy import boto3
 lazy import botocore.config
 lazy import botocore.exceptions
 
+from control_plane.lib.tls import trust
+
 _METADATA_ADDRESS = "169.254.169.254"
 _TIMEOUT = 10
 #: Azure's registries expect this user name with a refresh token, which is valid for three hours.
@@ -40,6 +42,7 @@ def _elastic_container_registry(host: str) -> Credentials:
     config = botocore.config.Config(
         connect_timeout=_TIMEOUT, read_timeout=_TIMEOUT, retries={"mode": "standard", "max_attempts": 2}
     )
+    trust.export_to_cloud_libraries()
     region = host.partition(".ecr.")[2].partition(".")[0]
     try:
         response = boto3.client("ecr", region_name=region, config=config).get_authorization_token()
@@ -68,7 +71,8 @@ def _azure_container_registry(host: str) -> Credentials:
     token = _read_metadata(f"{server}/metadata/identity/oauth2/token?{query}", {"Metadata": "true"})
     form = {"grant_type": "access_token", "service": host, "access_token": token["access_token"]}
     request = urllib.request.Request(f"https://{host}/oauth2/exchange", urllib.parse.urlencode(form).encode())
-    response = _request_token(urllib.request.build_opener(), request, "refresh_token")
+    opener = urllib.request.build_opener(urllib.request.HTTPSHandler(context=trust.client_context()))
+    response = _request_token(opener, request, "refresh_token")
     return Credentials(_ACR_USER, response["refresh_token"], _ACR_TOKEN_SECONDS)
 
 
