@@ -2,12 +2,12 @@
 
 import hashlib
 import os
-import ssl
 from pathlib import Path
 
 from control_plane.lib.tls import trust
 from kubeforge import paths
 from kubeforge.config import schema, trusted_cas
+from kubeforge.software.bundle import pip_settings
 from kubeforge.state import local as states
 
 _VARIABLES = ("SSL_CERT_FILE", "REQUESTS_CA_BUNDLE")
@@ -30,9 +30,10 @@ def apply(settings: schema.ClusterSettings) -> None:
 
 
 def _write_bundle(own_file: str, added: str) -> Path:
-    candidates = (own_file, ssl.get_default_verify_paths().openssl_cafile, *trust.SYSTEM_BUNDLES)
-    base = next((Path(path).read_bytes() for path in candidates if os.path.isfile(path)), b"")
-    content = base + b"\n" + added.encode()
+    # The variables take precedence over pip's `cert`, which its index may need.
+    pip_file = os.path.expanduser(pip_settings.read(os.environ).get("cert", ""))
+    pip_cas = [Path(pip_file).read_bytes()] if os.path.isfile(pip_file) else []
+    content = b"\n".join((trust.read_system_bundle(own_file), *pip_cas, added.encode()))
     path = paths.cache_root() / "trusted-cas" / f"{hashlib.sha256(content).hexdigest()[:16]}.pem"
     states.write_atomic(path, content)
     return path

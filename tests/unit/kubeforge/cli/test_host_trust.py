@@ -7,6 +7,7 @@ import pytest
 
 from kubeforge.cli import host_trust
 from kubeforge.config import schema, trusted_cas
+from kubeforge.software.bundle import pip_settings
 from tests.support import certs
 
 KEY = certs.new_key()
@@ -45,7 +46,7 @@ def test_nothing_is_dropped_silently(text, cause) -> None:
 
 def test_cas_are_added_to_the_users_own_until_the_setting_is_gone(tmp_path, monkeypatch) -> None:
     (own := tmp_path / "own.pem").write_text(FIRST)
-    before = {"SSL_CERT_FILE": str(own), "XDG_CACHE_HOME": str(tmp_path)}
+    before = {"SSL_CERT_FILE": str(own), "XDG_CACHE_HOME": str(tmp_path), "PIP_CONFIG_FILE": os.devnull}
     monkeypatch.setattr(os, "environ", dict(before))
     host_trust.apply(schema.ClusterSettings(trusted_cas=SECOND))
     host_trust.apply(schema.ClusterSettings(trusted_cas=SECOND))
@@ -54,3 +55,16 @@ def test_cas_are_added_to_the_users_own_until_the_setting_is_gone(tmp_path, monk
     assert with_system.endswith(SECOND) and with_system.count("BEGIN CERTIFICATE") > 50
     host_trust.apply(schema.ClusterSettings())
     assert os.environ == before
+
+
+def test_ca_of_pips_index_stays_trusted(tmp_path, monkeypatch) -> None:
+    (tmp_path / "index.pem").write_text(FIRST)
+    (tmp_path / "pip.conf").write_text(f"[global]\ncert = {tmp_path}/index.pem\n")
+    before = {"PIP_CONFIG_FILE": str(tmp_path / "pip.conf"), "XDG_CACHE_HOME": str(tmp_path)}
+    monkeypatch.setattr(os, "environ", before)
+    host_trust.apply(schema.ClusterSettings(trusted_cas=SECOND))
+    _, environment = pip_settings.for_uv(["uv", "pip", "install"], os.environ)
+    host_trust.apply(schema.ClusterSettings())
+    for name in ("SSL_CERT_FILE", "REQUESTS_CA_BUNDLE"):
+        bundle = Path(environment[name]).read_text()
+        assert FIRST in bundle and SECOND in bundle
