@@ -315,20 +315,18 @@ def _aggregate_container_resources(spec: Object, field: str) -> dict[str, str]:
         for name, amount in ((item.get("resources") or {}).get(field) or {}).items():
             running_amounts.setdefault(name, []).append(amount)
     result = {}
-    sidecars: dict[str, list[str]] = {}
+    sidecars: dict[str, str] = {}
     peaks: dict[str, str] = {}
     for item in spec.get("initContainers") or ():
         is_sidecar = item.get("restartPolicy") == "Always"
         for name, amount in ((item.get("resources") or {}).get(field) or {}).items():
+            amount = quantity.add(sidecars.get(name, "0"), amount)
             if is_sidecar:
-                sidecars.setdefault(name, []).append(amount)
-                amount = quantity.sum_quantities(sidecars[name])
-            else:
-                amount = quantity.sum_quantities([*sidecars.get(name, ()), amount])
+                sidecars[name] = amount
             if name not in peaks or quantity.compare(amount, peaks[name]) > 0:
                 peaks[name] = amount
     for name in {*running_amounts, *sidecars, *peaks}:
-        amount = quantity.sum_quantities([*running_amounts.get(name, ()), *sidecars.get(name, ())])
+        amount = quantity.sum_quantities([*running_amounts.get(name, ()), sidecars.get(name, "0")])
         init_peak = peaks.get(name)
         result[name] = (
             init_peak if init_peak is not None and quantity.compare(init_peak, amount) > 0 else amount

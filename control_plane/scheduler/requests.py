@@ -93,13 +93,10 @@ def _aggregate_resources(
     sidecars: Resources = {}
     init_peak: Resources = {}
     for container in spec.get("initContainers") or ():
-        init_total = dict(get_amounts(container))
+        init_total = {name: value + sidecars.get(name, 0) for name, value in get_amounts(container).items()}
+        _max_resources(init_peak, init_total)
         if container.get("restartPolicy") == "Always":
-            _add_resources(sidecars, init_total)
-            _max_resources(init_peak, sidecars)
-        else:
-            _add_resources(init_total, sidecars)
-            _max_resources(init_peak, init_total)
+            sidecars |= init_total
     _add_resources(total, sidecars)
     _max_resources(total, init_peak)
     return total | _parse_amounts((spec.get("resources") or {}).get(field))

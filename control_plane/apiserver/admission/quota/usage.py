@@ -126,17 +126,16 @@ def pod_resources(spec: Object, field: str, overhead: Mapping[str, str]) -> Usag
     pod_level = (spec.get("resources") or {}).get(field)
     total: Usage = {}
     for container in spec.get("containers") or ():
-        total = add(total, (container.get("resources") or {}).get(field) or {})
+        total |= _sums(total, (container.get("resources") or {}).get(field) or {})
     sidecars: Usage = {}
     init_peak: Usage = {}
     for container in spec.get("initContainers") or ():
         amounts = (container.get("resources") or {}).get(field) or {}
+        with_sidecars = _sums(sidecars, amounts)
+        init_peak |= _larger_amounts(init_peak, with_sidecars)
         if container.get("restartPolicy") == "Always":
-            total = add(total, amounts)
-            sidecars = add(sidecars, amounts)
-            init_peak = _max_usage(init_peak, sidecars)
-        else:
-            init_peak = _max_usage(init_peak, add(sidecars, amounts))
+            total |= _sums(total, amounts)
+            sidecars |= with_sidecars
     total = _max_usage(total, init_peak)
     if pod_level:
         total = {**total, **pod_level}
@@ -185,10 +184,15 @@ def _pvc_usage(claim: Object) -> Usage:
 
 
 def add(left: Mapping[str, str], right: Mapping[str, str]) -> Usage:
-    result = dict(left)
-    for name, amount in right.items():
-        result[name] = quantity.add(result[name], amount) if name in result else str(amount)
-    return result
+    return {**left, **_sums(left, right)}
+
+
+def _sums(left: Mapping[str, str], right: Mapping[str, str]) -> Usage:
+    """Returns the sums for the names in ``right``. The work does not depend on the size of ``left``."""
+    return {
+        name: quantity.add(left[name], amount) if name in left else str(amount)
+        for name, amount in right.items()
+    }
 
 
 def subtract(left: Mapping[str, str], right: Mapping[str, str]) -> Usage:
@@ -196,11 +200,15 @@ def subtract(left: Mapping[str, str], right: Mapping[str, str]) -> Usage:
 
 
 def _max_usage(left: Mapping[str, str], right: Mapping[str, str]) -> Usage:
-    result = dict(left)
-    for name, amount in right.items():
-        if name not in result or quantity.parse(amount) > quantity.parse(result[name]):
-            result[name] = str(amount)
-    return result
+    return {**left, **_larger_amounts(left, right)}
+
+
+def _larger_amounts(left: Mapping[str, str], right: Mapping[str, str]) -> Usage:
+    return {
+        name: str(amount)
+        for name, amount in right.items()
+        if name not in left or quantity.parse(amount) > quantity.parse(left[name])
+    }
 
 
 def counted_resources(names: Iterable[str]) -> set[tuple[str, str]]:

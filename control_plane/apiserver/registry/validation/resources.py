@@ -175,7 +175,7 @@ def aggregate_container_resources(spec: Object, section: str) -> dict[str, str]:
         if container.get("restartPolicy") == "Always":
             _add_resource_list(running_total, amounts)
             _add_resource_list(sidecars, amounts)
-            amounts = sidecars
+            amounts = {name: sidecars[name] for name in amounts}
         else:
             amounts = {
                 name: quantity.sum_quantities((text, sidecars.get(name, "0")))

@@ -1,9 +1,14 @@
 """Pod-level resources are completed from the containers' resources after admission."""
 
+import time
+
 import pytest
 
 from control_plane.api import pod_defaults
+from control_plane.apiserver.admission.quota import usage
 from control_plane.apiserver.registry.strategies import pods
+from control_plane.apiserver.registry.validation import resources as resource_validation
+from control_plane.scheduler import requests
 
 ONE = {"cpu": "1", "memory": "1Gi"}
 PAGES = {"hugepages-2Mi": "4Mi"}
@@ -64,3 +69,26 @@ def test_update_without_pod_level_resources_keeps_them_as_stored():
     new = {"spec": {"containers": [container({"limits": ONE})]}}
     pods.prepare_update(None, new, {"spec": {**new["spec"], "resources": {"requests": ONE}}})
     assert new["spec"]["resources"] == {"requests": ONE}
+
+
+@pytest.mark.parametrize(
+    "aggregate",
+    [
+        lambda spec: pod_defaults.default_pod_level_resources(spec) or spec["resources"]["requests"],
+        lambda spec: resource_validation.aggregate_container_resources(spec, "requests"),
+        lambda spec: usage.pod_resources(spec, "requests", {}),
+        lambda spec: {"memory": str(requests.pod_requests(spec)["memory"])},
+    ],
+    ids=["defaults", "validation", "quota", "scheduler"],
+)
+def test_many_sidecars_and_resources_are_summed_in_linear_time(aggregate):
+    count = 5001
+    items = [container({"requests": {"memory": "1", f"example.com/r{index}": "1"}}) for index in range(count)]
+    spec = {
+        "resources": {"requests": {"cpu": "1"}},
+        "containers": items,
+        "initContainers": [*({**item, "restartPolicy": "Always"} for item in items), *items],
+    }
+    started_at = time.process_time()
+    assert aggregate(spec)["memory"] == str(2 * count)
+    assert time.process_time() - started_at < 3
