@@ -22,6 +22,7 @@ from tests.support import certs, log_stores, minio, registry
 
 HOST = "10.82.47.1"
 MANIFEST = b"{apiVersion: v1, kind: ConfigMap, metadata: {name: downloaded, namespace: default}}"
+MANIFEST += f"  # Not in the cache of an earlier run: {time.time()}".encode()
 
 
 @pytest.fixture(scope="module")
