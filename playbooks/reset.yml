@@ -106,6 +106,7 @@
           - /etc/apt/apt.conf.d/99*-kubeforge
           - /var/lib/apt/kubeforge-cas.pem
           - /etc/systemd/system/containerd.service.d/kubeforge-proxy.conf
+          - /etc/kubeforge-cas
           - /etc/kubeforge
           - /run/kubeforge-rollout*
           - /run/kubeforge-runtime

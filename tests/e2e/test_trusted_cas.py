@@ -123,7 +123,7 @@ def test_one_setting_makes_everything_trust_the_company_until_it_is_removed(
     write_settings(cluster)
     print(cluster.up("--yes"))
     assert "NOT trusted" in cluster.on("w1", apt_download, expect=100)
-    cluster.on("w1", "! ls -d /etc/kubeforge/trusted-cas && ! grep -rs trusted-cas /etc/systemd /etc/apt")
+    cluster.on("w1", "! ls -d /etc/kubeforge-cas && ! grep -rs kubeforge-cas /etc/systemd /etc/apt")
     cluster.apply(pod("second", container("true", image=f"{site.registry}/second:1")), namespace="default")
     eventually(lambda: "unknown authority" in cluster.kubectl("events"), what="the refusal of the registry")
     (status,) = cluster.get("pod", "bystander", namespace="default")["status"]["containerStatuses"]

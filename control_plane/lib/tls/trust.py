@@ -1,5 +1,6 @@
 """TLS client verification that accepts the certificates that Go accepts."""
 
+import contextlib
 import os
 import ssl
 lazy from pathlib import Path
@@ -13,7 +14,7 @@ SYSTEM_BUNDLES = (
     "/etc/ssl/ca-bundle.pem",
 )
 """Where operating systems keep their CAs."""
-ADDED_CAS = "/etc/kubeforge/trusted-cas/cas.pem"
+ADDED_CAS = "/etc/kubeforge-cas/cas.pem"
 """The inventory's `trusted_cas` on a cluster's machine."""
 
 
@@ -61,7 +62,7 @@ def export_to_cloud_libraries() -> None:
 def _load_further_cas(tls_context: ssl.SSLContext) -> None:
     if not _has_default_cas() and (bundle := next(filter(os.path.isfile, SYSTEM_BUNDLES), None)):
         tls_context.load_verify_locations(bundle)
-    if os.path.isfile(ADDED_CAS):
+    with contextlib.suppress(FileNotFoundError):
         tls_context.load_verify_locations(ADDED_CAS)
 
 
