@@ -208,6 +208,7 @@ def remove_installed_files(top: str = "") -> None:
     managed_paths += [
         "/etc/kubernetes/pki/adopted",
         "/etc/kubeforge",
+        "/etc/kubeforge-cas",
         releases.ROOT,
         "/var/lib/kube-apiserver",
         "/var/lib/kubeforge/kube-apiserver",  # It records that the datastore had data.
