@@ -103,7 +103,8 @@
           - /etc/apt/apt.conf.d/05kubeforge
           - /etc/apt/apt.conf.d/52kubeforge
           - /etc/apt/apt.conf.d/52kubeforge-python
-          - /etc/apt/apt.conf.d/99*-kubeforge
+          - /etc/apt/apt.conf.d/99proxy-kubeforge
+          - /etc/apt/apt.conf.d/99cas-kubeforge
           - /var/lib/apt/kubeforge-cas.pem
           - /etc/systemd/system/containerd.service.d/kubeforge-proxy.conf
           - /etc/kubeforge-cas

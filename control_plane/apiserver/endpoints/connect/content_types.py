@@ -11,20 +11,17 @@ from typing import Protocol
 _FIRST_CHUNK_SECONDS = 0.2
 _INSPECTED_BYTES = 512
 _HTML_TAGS = rb"!DOCTYPE HTML|HTML|HEAD|SCRIPT|IFRAME|H1|DIV|FONT|TABLE|A|STYLE|TITLE|B|BODY|BR|P|!--"
-_SIGNATURES = tuple(
-    (re.compile(pattern, re.DOTALL), content_type)
-    for pattern, content_type in (
-        (rb"(?i)[\t\n\f\r ]*<(?:" + _HTML_TAGS + rb")[ >]", "text/html; charset=utf-8"),
-        (rb"[\t\n\f\r ]*<\?xml", "text/xml; charset=utf-8"),
-        (rb"%PDF-", "application/pdf"),
-        (rb"GIF8[79]a", "image/gif"),
-        (rb"\x89PNG\r\n\x1a\n", "image/png"),
-        (rb"\xff\xd8\xff", "image/jpeg"),
-        (rb"\x1f\x8b\x08", "application/x-gzip"),
-        (rb"PK\x03\x04", "application/zip"),
-        (rb".*[\x00-\x08\x0b\x0e-\x1a\x1c-\x1f]", "application/octet-stream"),
-    )
-)
+_SIGNATURES = {
+    "text/html; charset=utf-8": re.compile(rb"(?i)[\t\n\f\r ]*<(?:" + _HTML_TAGS + rb")[ >]"),
+    "text/xml; charset=utf-8": re.compile(rb"[\t\n\f\r ]*<\?xml"),
+    "application/pdf": re.compile(rb"%PDF-"),
+    "image/gif": re.compile(rb"GIF8[79]a"),
+    "image/png": re.compile(rb"\x89PNG\r\n\x1a\n"),
+    "image/jpeg": re.compile(rb"\xff\xd8\xff"),
+    "application/x-gzip": re.compile(rb"\x1f\x8b\x08"),
+    "application/zip": re.compile(rb"PK\x03\x04"),
+    "application/octet-stream": re.compile(rb"(?s).*[\x00-\x08\x0b\x0e-\x1a\x1c-\x1f]"),
+}
 
 
 class Body(Protocol):
@@ -46,5 +43,5 @@ async def add_if_missing(headers: list[tuple[str, str]], body: Body) -> bytes:
 
 
 def _detect(start: bytes) -> str:
-    matches = (content_type for pattern, content_type in _SIGNATURES if pattern.match(start))
+    matches = (content_type for content_type, pattern in _SIGNATURES.items() if pattern.match(start))
     return next(matches, "text/plain; charset=utf-8")
