@@ -6,7 +6,10 @@ field validation. Any other YAML has to be listed in `_OTHER_YAML`, so that no e
 
 import ipaddress
 import json
+import os
 import re
+import subprocess
+import sys
 import textwrap
 from collections.abc import Iterator
 from pathlib import Path
@@ -175,3 +178,19 @@ def test_yaml_is_found_in_every_kind_of_code_block(tmp_path: Path) -> None:
 def test_wrong_inventory_example_is_rejected(text: str, tmp_path: Path) -> None:
     with pytest.raises(errors.ConfigError):
         _load_inventory(Example("page.md", 1, text), tmp_path)
+
+
+def test_commands_of_the_vault_page_give_the_inventory_its_password(tmp_path, monkeypatch) -> None:
+    page = ROOT / "docs/vault.md"
+    commands = textwrap.dedent(_INDENTED.findall(page.read_text())[0])
+    variables, settings = (match[3] for match in _FENCED.finditer(page.read_text()))
+    (tmp_path / "typed").write_text(variables)
+    path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
+    environment = {"HOME": str(tmp_path), "PATH": path, "EDITOR": f"cp {tmp_path}/typed", "LANG": "C.UTF-8"}
+    # ansible-vault opens an editor only on a terminal.
+    subprocess.run(["script", "-qec", commands, os.devnull], cwd=tmp_path, env=environment, check=True)
+    assert "the-password" not in (tmp_path / "group_vars/all/vault.yml").read_text()
+    (tmp_path / "inventory.yml").write_text(yaml.safe_dump(_complete_inventory(yaml.safe_load(settings))))
+    monkeypatch.setenv("ANSIBLE_VAULT_PASSWORD_FILE", str(tmp_path / ".vault-password"))
+    (registry,) = load.load(tmp_path / "inventory.yml").settings.registries.values()
+    assert registry.password == "the-password-of-the-registry"

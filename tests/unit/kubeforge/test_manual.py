@@ -253,3 +253,11 @@ def test_no_help_text_shows_a_python_type(capsys: pytest.CaptureFixture[str]) ->
     text = capsys.readouterr().out
     assert "ssh [OPTIONS] MACHINE [COMMAND]...\n" in text
     assert re.findall(r".*<(?:str|int|float|path|file|directory|list|datetime)\b.*", text) == []
+
+
+def test_examples_name_tests_that_exist() -> None:
+    comments = [
+        text for page in _pages() for text in re.findall(r"<!-- Run by (.*?)-->", page.read_text(), re.S)
+    ]
+    files = {file for text in comments for file in re.findall(r"tests/[\w/]+\.py", text)}
+    assert files and [file for file in files if not (ROOT / file).exists()] == []
