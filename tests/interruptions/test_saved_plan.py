@@ -80,9 +80,9 @@ def test_replaced_pods_are_no_difference_but_a_new_workload_is(harness):
 
 @pytest.mark.tier3
 def test_suggested_command_stays_bound_to_the_plan(harness):
-    with harness.site(OPERATIONS["last-workers"]) as site:
-        save(site)
-        code, output = run_with_output(site, "up --plan {directory}/plan.json")
+    with harness.site(OPERATIONS["last-workers"]._replace(preparation=())) as site:
+        site.run(SAVE)
+        code, output = run_with_output(site, APPLY)
         assert code and "kubeforge up --plan /" in " ".join(output.split()), output
 
 
