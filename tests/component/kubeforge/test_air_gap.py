@@ -84,9 +84,7 @@ class Site:
         (directory / "mirror").mkdir()
         for program in _PROGRAMS:
             pins = software.PINS[program]  # The files of runc and kubectl have no version in their names.
-            for version in (
-                pins.releases if program == "etcd" else [pins.default or next(iter(pins.releases))]
-            ):
+            for version in pins.releases if program == "etcd" else [pins.default or [*pins.releases][-1]]:
                 release = software.Release(program, version, "amd64")
                 path = directory / "mirror" / release.url.rpartition("/")[2]
                 executable = b"\x7fELF".ljust(18) + b"\x3e\0" + release.checksum_key.encode()

@@ -218,7 +218,11 @@ def test_evicted_pod_stops_gracefully_and_frees_its_disk_space(node: Node, conta
         eventually(lambda: not logs.exists(), "the logs are removed after a restart")
         node.create("rejected", {"containers": [{"name": "main", "command": SLEEP}]})
         node.wait("rejected", lambda pod: pod["status"]["phase"] == "Failed", "Failed")
-        assert node.pod("evicted")["status"] == status
+        later = node.pod("evicted")["status"]
+        for condition in (*status["conditions"], *later["conditions"]):
+            if condition["type"] == "PodReadyToStartContainers":
+                del condition["message"]  # It says whether the sandbox still exists.
+        assert later == status
         for name in ("evicted", "rejected"):
             node.delete(name)
             node.wait_until_deleted(name)
