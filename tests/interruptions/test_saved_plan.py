@@ -1,6 +1,7 @@
 """`up --plan` does what `plan --out` has shown, or refuses before any change."""
 
 import json
+import re
 
 import pytest
 
@@ -114,6 +115,6 @@ def test_plan_with_a_machine_that_does_not_exist_yet_applies(harness, monkeypatc
 )
 def test_fresh_plan_of_each_operation_applies(harness, name):
     with harness.site(OPERATIONS[name]) as site:
-        save(site)
+        save(site, " ".join(re.findall(r"--packages\S*", site.operation.command)))
         code, output = run_with_output(site, f"{site.operation.command} --plan {{directory}}/plan.json")
         assert code == 0, output
