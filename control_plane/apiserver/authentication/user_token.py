@@ -4,7 +4,7 @@ A token is signed with the service account key and is valid while its record, a 
 exists. Deleting the record revokes it immediately, and creating a record grants nothing. The token contains
 the record's UID, so recreating the record does not restore it.
 
-It is a kind of its own, because a client certificate cannot be revoked, and a ServiceAccount token cannot
+Neither upstream credential fits: a client certificate cannot be revoked, and a ServiceAccount token cannot
 carry a chosen name or groups.
 """
 
