@@ -23,7 +23,7 @@ _MAX_MARGIN_BYTES: Final = 5 << 30
 def free_bytes(path: str, kubelet_config: str = KUBELET_CONFIG) -> int:
     """Returns the free bytes above the highest eviction threshold and a margin, or 0 if inodes are short.
 
-    On a disk that the kubelet does not watch, only the margin is left free.
+    On a disk that no kubelet watches, only the margin is left free.
 
     Raises: OSError.
     """
@@ -52,9 +52,13 @@ def _highest_threshold(disk: os.statvfs_result, kubelet_config: str, resource: s
 
 def _is_watched(size: int, kubelet_config: str) -> bool:
     """Sizes are compared, because the subvolumes of one btrfs have different device numbers."""
-    return not os.path.exists(kubelet_config) or size in _sizes(
-        os.path.dirname(kubelet_config), *_IMAGE_DIRECTORIES
-    )
+    try:
+        os.stat(kubelet_config)
+    except FileNotFoundError:
+        return False  # The machine has no kubelet.
+    except PermissionError:
+        return True
+    return size in _sizes(os.path.dirname(kubelet_config), *_IMAGE_DIRECTORIES)
 
 
 def _sizes(*paths: str) -> Iterator[int]:

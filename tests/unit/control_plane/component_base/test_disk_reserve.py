@@ -17,7 +17,7 @@ def disk(gib: int, free_inodes: int = 1000) -> os.statvfs_result:
 @pytest.mark.parametrize(
     ("config", "gib", "reserved_gib"),
     [
-        pytest.param(None, 100, 17, id="no-file"),
+        pytest.param(None, 100, 2, id="no-kubelet"),
         pytest.param("[", 100, 17, id="damaged-file"),
         pytest.param("maxPods: 5", 1000, 155, id="defaults"),
         pytest.param("evictionHard: {nodefs.available: 30%}", 100, 32, id="percentage"),
@@ -46,6 +46,17 @@ def test_disk_that_the_kubelet_does_not_watch_keeps_only_a_margin(
     assert disk_reserve.free_bytes("/volumes", str(tmp_path / "config.yaml")) == 98 * GIB
 
 
+def test_configuration_in_a_closed_directory_counts_as_the_defaults(monkeypatch: pytest.MonkeyPatch) -> None:
+    def deny(path):
+        raise PermissionError(path)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "statvfs", lambda path: disk(100))
+        patch.setattr(os, "stat", deny)
+        assert disk_reserve.free_bytes("/volumes", "/closed/config.yaml") == 83 * GIB
+
+
 def test_disk_with_few_inodes_has_no_free_space(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (tmp_path / "config.yaml").write_text("maxPods: 5")
     monkeypatch.setattr(os, "statvfs", lambda path: disk(100, free_inodes=55))
     assert disk_reserve.free_bytes("/volumes", str(tmp_path / "config.yaml")) == 0
