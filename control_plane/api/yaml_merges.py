@@ -5,10 +5,12 @@ a later one override a value that the first has inherited.
 """
 
 from collections.abc import Hashable
-from typing import Any
+from typing import Any, Final
 
 import yaml
 
+SafeDumper: Final[Any] = getattr(yaml, "CSafeDumper", yaml.SafeDumper)
+"""Uses libyaml where PyYAML has it."""
 _MERGE = "tag:yaml.org,2002:merge"
 
 

@@ -8,6 +8,7 @@ from typing import Any
 import msgspec
 import yaml
 
+from control_plane.api import yaml_merges
 from kubeforge import yaml_writer
 from kubeforge.config import (
     bgp,
@@ -119,7 +120,7 @@ class _UnsafeText(str):
     """A string that Ansible must not evaluate as a template."""
 
 
-class _Dumper(yaml.SafeDumper):
+class _Dumper(yaml_merges.SafeDumper):  # type: ignore[misc]  # not built in everywhere
     pass
 
 

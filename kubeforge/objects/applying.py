@@ -35,17 +35,22 @@ async def create(api: rest.Client, obj: Object, manager: str) -> None:
             await wait.sleep("waiting until the CRD is served", error=error)
 
 
-async def update(api: rest.Client, obj: Object, actual: Object, manager: str, *, dry_run: bool) -> Object:
-    """Update `actual` to `obj`, and return the difference as a merge patch, which is empty for no change."""
-    patch: Object = manifests.merge_patch(obj, actual) or {}
+def is_current(obj: Object, actual: Object, manager: str) -> bool:
+    """Return whether applying `obj` is certain to change neither the content nor the owners of `actual`."""
     fields = field_ownership.applied_fields(actual, manager)
-    if (
-        not patch
-        and fields
+    return bool(
+        fields
+        and not manifests.merge_patch(obj, actual)
         and not field_ownership.patched_fields(actual)
         and field_ownership.are_all_desired(fields, obj, actual)
-    ):
+    )
+
+
+async def update(api: rest.Client, obj: Object, actual: Object, manager: str, *, dry_run: bool) -> Object:
+    """Update `actual` to `obj`, and return the difference as a merge patch, which is empty for no change."""
+    if is_current(obj, actual, manager):
         return {}
+    patch: Object = manifests.merge_patch(obj, actual) or {}
     try:
         result = await _apply(api, obj, actual, manager, dry_run=dry_run)
     except api_errors.StatusError as error:

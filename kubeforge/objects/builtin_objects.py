@@ -39,6 +39,7 @@ from kubeforge.objects import (
     snapshot_crds,
 )
 from kubeforge.objects.gateway_api import crds as gateway_api
+from kubeforge.objects.labeled import LabeledObjects
 from kubeforge.state import identity, journal
 from kubeforge.state import local as states
 from kubeforge.workloads import eviction, stale_nodes
@@ -268,13 +269,17 @@ async def _apply_objects(
     objects = manifests.render(directory, values)
     if inventory.settings.gateway.enabled:
         objects += await gateway_api.crds_to_apply(api)
+    labeled = LabeledObjects(api)
     for obj in objects:
+        await _keep_joining_nodes(api, obj)
+        drops_dns_pods = dns_handover.is_without_pods(obj) and not dry_run
+        # After a write, controllers may change the other objects.
+        if (dry_run or not changes) and not drops_dns_pods and await _is_current(labeled, obj):
+            continue
         if await snapshot_crds.is_third_party_crd(
             api, obj, manifests.MANAGED_BY_LABEL
         ) or await _is_adopted_kubeadm_config(api, obj):
             continue
-        await _keep_joining_nodes(api, obj)
-        drops_dns_pods = dns_handover.is_without_pods(obj) and not dry_run
         if drops_dns_pods and not removes and await dns_handover.has_ready_pods(api):
             continue
         if drops_dns_pods:
@@ -302,11 +307,22 @@ async def _apply_objects(
         changes += await _remove_slices(api, "cluster-dns", dry_run=dry_run)
     if removes and not inventory.settings.metrics_server:
         changes += await _remove_slices(api, "metrics-server", dry_run=dry_run)
+    if changes and not dry_run:
+        labeled = LabeledObjects(api)
     if prunes:
-        leftovers += [*manifests.RETIRED_OBJECTS, *await pruning.unwanted_objects(api, objects)]
-    unique_leftovers = {manifests.display_name(obj): obj for obj in leftovers}.values()
-    leftovers = sorted(unique_leftovers, key=pruning.deletion_rank)
+        leftovers += [*manifests.RETIRED_OBJECTS, *await pruning.unwanted_objects(labeled, objects)]
+    existing_leftovers = {manifests.display_name(obj): obj for obj in leftovers if await labeled.find(obj)}
+    leftovers = sorted(existing_leftovers.values(), key=pruning.deletion_rank)
     return changes + await _remove_managed_objects(api, leftovers, dry_run=dry_run)
+
+
+async def _is_current(labeled: LabeledObjects, obj: Object) -> bool:
+    actual = await labeled.find(obj)
+    return bool(
+        actual
+        and not _immutable_changes(obj, actual)
+        and applying.is_current(obj, actual, applying.BUILTIN_MANAGER)
+    )
 
 
 def _adds_calico(inventory: model.Inventory) -> bool:

@@ -68,9 +68,15 @@ def render(directory: Path, values: Mapping[str, Any]) -> list[Object]:
     for path in sorted(directory.glob("*.yaml.j2")):
         text = _environment(directory).get_template(path.name).render(values)
         labels = {ADDON_LABEL: _ADDONS[path.name]} if path.name in _ADDONS else {}
-        documents = yaml.load_all(text, Loader=yaml_merges.SafeLoader)
+        documents = msgspec.json.decode(_as_json(text))
         objects += [_with_labels(document, labels) for document in documents if document]
     return objects
+
+
+@functools.lru_cache(maxsize=64)
+def _as_json(text: str) -> bytes:
+    """A run renders the same text up to nine times, and each caller needs its own copy."""
+    return msgspec.json.encode(list(yaml.load_all(text, Loader=yaml_merges.SafeLoader)))
 
 
 def _with_labels(document: Object, extra_labels: Mapping[str, str]) -> Object:

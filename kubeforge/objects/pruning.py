@@ -2,10 +2,9 @@
 
 from collections.abc import Iterable
 
-from control_plane.api import errors as api_errors
 from control_plane.api.meta import Object, is_deleting
-from control_plane.client import rest
 from kubeforge.objects import manifests, ownership
+from kubeforge.objects.labeled import LabeledObjects
 
 KINDS = (
     ("apiregistration.k8s.io/v1", "APIService"),
@@ -38,26 +37,18 @@ CRDs stay, because deleting one deletes the users' objects. `builtin_objects` de
 _NAMESPACES = ("kube-system", "kube-public")
 
 
-async def unwanted_objects(api: rest.Client, desired: Iterable[Object]) -> list[Object]:
+async def unwanted_objects(labeled: LabeledObjects, desired: Iterable[Object]) -> list[Object]:
     """Return the recorded objects that are not among `desired`."""
     desired_names = {manifests.display_name(obj) for obj in desired}
-    selector = "=".join(manifests.MANAGED_BY_LABEL)
-    found: list[Object] = []
-    for api_version, kind in KINDS:
-        resource = manifests.RESOURCES[api_version, kind]
-        for namespace in _NAMESPACES if resource.namespaced else ("",):
-            try:
-                items = (await api.list(resource, namespace, label_selector=selector)).items
-            except api_errors.StatusError as error:
-                if not api_errors.is_not_found(error):
-                    raise
-                continue
-            # A deleted ServiceCIDR stays for as long as Services have addresses in it.
-            found += [
-                {**item, "apiVersion": api_version, "kind": kind} for item in items if not is_deleting(item)
-            ]
     return [
-        obj for obj in found if ownership.is_builtin(obj) and manifests.display_name(obj) not in desired_names
+        obj
+        for api_version, kind in KINDS
+        for namespace in (_NAMESPACES if manifests.RESOURCES[api_version, kind].namespaced else ("",))
+        for obj in (await labeled.of_kind(api_version, kind, namespace)).values()
+        # A deleted ServiceCIDR stays for as long as Services have addresses in it.
+        if not is_deleting(obj)
+        and ownership.is_builtin(obj)
+        and manifests.display_name(obj) not in desired_names
     ]
 
 

@@ -14,7 +14,7 @@ import yaml
 
 import kubeforge
 from control_plane.api import errors as api_errors
-from control_plane.api import resources
+from control_plane.api import resources, yaml_merges
 from control_plane.api.meta import Object
 from control_plane.client import rest
 from kubeforge import api_session
@@ -181,5 +181,4 @@ def _dump_fields(objects: Sequence[Object], fields: Sequence[str]) -> str:
         for obj in objects
     ]
     # Folding a long line could separate a credential from the name by which the scrubber finds it.
-    dumper = getattr(yaml, "CSafeDumper", yaml.SafeDumper)
-    return yaml.dump(trimmed_objects, Dumper=dumper, sort_keys=False, width=1 << 30)
+    return yaml.dump(trimmed_objects, Dumper=yaml_merges.SafeDumper, sort_keys=False, width=1 << 30)

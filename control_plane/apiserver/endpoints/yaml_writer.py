@@ -10,9 +10,8 @@ from typing import Any, Final
 
 import yaml
 
-from control_plane.api import memo
+from control_plane.api import memo, yaml_merges
 
-_DUMPER: Final = getattr(yaml, "CSafeDumper", yaml.SafeDumper)
 _STRING: Final = "tag:yaml.org,2002:str"
 _PLAIN: Final = (True, False)
 _resolver: Final = yaml.resolver.Resolver()
@@ -126,7 +125,7 @@ def _format_inline(value: Any) -> str:
 
 
 def _emit_with_libyaml(value: Any) -> str:
-    text: str = yaml.emit(_yaml_events(value), Dumper=_DUMPER)
+    text: str = yaml.emit(_yaml_events(value), Dumper=yaml_merges.SafeDumper)
     return text
 
 

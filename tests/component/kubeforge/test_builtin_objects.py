@@ -54,6 +54,20 @@ def test_removed_keys_leave_objects_of_an_earlier_release(cluster: Cluster) -> N
         assert cluster.get(_COREDNS)["metadata"]["generation"] == coredns["metadata"]["generation"]
 
 
+def test_unchanged_objects_are_read_in_one_request_for_each_kind(cluster: Cluster, monkeypatch) -> None:
+    cluster.converge(_REDUCED)
+    paths, send = [], api_session.Client.send
+
+    async def record(client, method, path, **options):
+        paths.append(path)
+        return await send(client, method, path, **options)
+
+    monkeypatch.setattr(api_session.Client, "send", record)
+    assert builtin_objects.run(*cluster.admin_host(_REDUCED), "", lambda *_: None) == ()
+    assert len(paths) < 60
+    assert not [path for path in paths if re.search(r"/(cluster)?role(binding)?s/", path)]
+
+
 def test_removed_keys_leave_applied_objects(cluster: Cluster) -> None:
     runtime = _FULL["runtimes"]["kata"]
     cluster.converge({"runtimes": {"kata": runtime}})

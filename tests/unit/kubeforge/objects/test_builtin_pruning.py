@@ -6,6 +6,7 @@ from control_plane.api.errors import StatusError
 from control_plane.api.resources import CONFIG_MAPS
 from control_plane.client.rest import ObjectList
 from kubeforge.objects import applying, manifests, pruning
+from kubeforge.objects.labeled import LabeledObjects
 
 LABEL = {"f:metadata": {"f:labels": {f"f:{manifests.MANAGED_BY_LABEL[0]}": {}}}}
 
@@ -40,12 +41,12 @@ def config_map(manager=applying.BUILTIN_MANAGER, fields=LABEL, **metadata):
     ],
 )
 async def test_only_unwanted_objects_that_kubeforge_labeled_are_pruned(obj, desired, is_pruned):
-    assert await pruning.unwanted_objects(Server(obj), desired) == [obj] * is_pruned
+    assert await pruning.unwanted_objects(LabeledObjects(Server(obj)), desired) == [obj] * is_pruned
 
 
 async def test_failed_list_stops_pruning():
     with pytest.raises(StatusError):
-        await pruning.unwanted_objects(Server(config_map(), 500), [])
+        await pruning.unwanted_objects(LabeledObjects(Server(config_map(), 500)), [])
 
 
 def test_endpoints_are_deleted_first_and_policies_last():
