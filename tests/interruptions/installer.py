@@ -3,9 +3,11 @@
 import asyncio
 import contextlib
 import errno
+import functools
 import json
 import os
 import re
+import tempfile
 import time
 import urllib.parse
 from collections.abc import Mapping, Sequence
@@ -18,9 +20,11 @@ import typer
 
 from control_plane.api import errors as api_errors
 from control_plane.client import config, rest
-from kubeforge import waiting
+from kubeforge import resources, waiting
 from kubeforge.cli import error_reporting, main
+from kubeforge.inventory import model, reader
 from kubeforge.migrations import api_address
+from kubeforge.objects import manifests
 from kubeforge.software import debian_restic, packages
 from kubeforge.software.bundle import bundles, cpython, release
 from kubeforge.ssh import client as ssh
@@ -37,8 +41,20 @@ _GENERATED_NAME = re.compile(
 )
 _STORES_NOTHING = re.compile(r"^/apis/auth\w+\.k8s\.io/|/token$")
 _TEMPORARY_FILE = re.compile(r"/logs/|/\.(?!kubeforge/)|/restore\.")
-# Import all commands once, instead of in each process.
-list(typer.main.get_group(main.build_app()).commands.values())
+
+
+@functools.cache
+def load_before_forking() -> None:
+    """Do once what each command would repeat: the imports, and compiling the templates."""
+    for command in typer.main.get_group(main.build_app()).commands.values():
+        for parameter in command.params:
+            parameter.get_runtime_param()
+    with tempfile.NamedTemporaryFile("w", suffix=".json") as file:
+        json.dump({"all": {"hosts": {"any": {}}}}, file)
+        file.flush()
+        reader.open_reader(model.Sources(paths=(file.name,)))
+    for path in (templates := resources.path("templates/addons")).iterdir():
+        manifests._environment(templates).get_template(path.name)
 
 
 def run(

@@ -63,6 +63,7 @@ class Site:
             site = (self.directory, self.older.cache, self.cluster, name)
             code = self.older.run(output, log, interruptions, (arguments, *site))
         else:
+            installer.load_before_forking()
             code = processes.wait(processes.start(main, output))
         assert code != processes.HARNESS_ERROR, f"kubeforge {command} crashed:\n{self.output()}"
         return Run(code, *effects.read_log(log))

@@ -6,7 +6,6 @@ import contextlib
 import json
 import os
 import re
-import shlex
 import socket
 import sys
 import tempfile
@@ -60,6 +59,11 @@ class Session:
         self.write(MARK + json.dumps(fields).encode() + b"\n")
 
 
+def _unquote(word):
+    """Reverses `shlex.quote`. `shlex.split` would take a twentieth of a simulated command's time."""
+    return word[1:-1].replace("'\"'\"'", "'") if word.startswith("'") else word
+
+
 class _Command(threading.Thread):
     """Serves a session on copies of these file descriptors."""
 
@@ -76,8 +80,8 @@ class _Command(threading.Thread):
         marker = b"\x1e" + framed[1].encode() if framed else b""
         command = self._command
         if framed:
-            script = shlex.split(command)[2]
-            (command,) = shlex.split(script[script.index("(eval ") + 6 : script.rindex("); c=$?")])
+            script = _unquote(command.removeprefix("sh -c "))
+            command = _unquote(script[script.index("(eval ") + 6 : script.rindex("); c=$?")])
         session = Session(self._address, command, *self._files)
         try:
             session.write(marker)
