@@ -313,8 +313,8 @@ class _Assessment:
             reason, blocks = first.obstacle, bool(first.obstacle and serving and not first.is_intended)
             if outcome == "blocked":
                 # Kubernetes itself deletes the pods of a node that stays down.
-                blocks = any(cluster.has_ready_node(fate.pod) and not fate.may_pass for fate in group)
-                reason = f"{'until its new pods are ready, ' if first.may_pass else ''}{first.refusal}"
+                blocks = any(cluster.has_ready_node(fate.pod) and not fate.refused_until for fate in group)
+                reason = f"{first.refused_until}, {first.refusal}" if first.refused_until else first.refusal
             elif outcome == "restarts":
                 reason, blocks = self._restart_warning(owner, first, serving)
             yield model.WorkloadEffect(

@@ -1,7 +1,8 @@
 """Predicts which evictions the eviction loop or the API would refuse. No I/O.
 
 A workload that is recorded as recovering from an eviction is assumed to recover, so that an interrupted run
-can continue. A refusal that ends once new pods have started needs no consent. The loop waits for both.
+can continue. A refusal that may end once new pods have started, or once an operator has seen the cordon,
+needs no consent. The loop waits for all of these.
 
 Source: upstream's eviction subresource and disruption controller.
 """
@@ -11,12 +12,15 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 
 from control_plane.api import meta
 from control_plane.api.meta import Object
+from kubeforge.effects import requirements
 from kubeforge.effects.pods import Fate, Owner
 from kubeforge.effects.snapshot import Snapshot
 from kubeforge.workloads import controllers, recovery
 
 #: The end of the reason for a refused eviction that the administrator cannot consent to.
 BINDING_PDB = f"; {recovery.DOWNTIME_FLAG} does not override a PDB here"
+_UNTIL_STARTED = "until its new pods are ready"
+_UNTIL_RELEASED = "until its operator responds to the cordon"
 
 
 def pods_awaited(replicas: controllers.Replicas, cluster: Snapshot) -> int:
@@ -50,7 +54,7 @@ def check_workload(
         is_last = cluster.is_serving(fate.pod) and replicas.is_last(is_available)
         if is_last and fate.is_evicted and not is_recovering:
             fate.refusal = "it is the last ready pod of a workload that wants several"
-            fate.may_pass = any(map(cluster.is_starting, replicas.pods))
+            fate.refused_until = _UNTIL_STARTED if any(map(cluster.is_starting, replicas.pods)) else ""
 
 
 def check_pdbs(
@@ -90,6 +94,9 @@ def check_pdbs(
     for uid, (pdb, members) in covered.items():
         count = healthy[uid] + sum({owner.root: awaited(owner) for owner, _ in members}.values())
         crowded += _check_pdb(pdb, count, starting[uid], [fate for _, fate in members])
+        owner, fate = members[0]
+        if fate.refusal and _operator_may_release(pdb, owner, fate, cluster):
+            fate.refused_until = _UNTIL_RELEASED
     stranded = (
         stranded_uids([meta.uid_of(fate.pod) for *_, group in crowded for fate in group]) if crowded else ()
     )
@@ -122,10 +129,29 @@ def _check_pdb(
         is_ready = controllers.is_ready(fate.pod)
         if (not allowed and (is_ready or not lets_unready_go)) or (is_ready and len(lost) > allowed):
             _refuse(fate, f"{_allows(pdb, allowed)}, with {healthy} healthy pods and {needed} required")
-            fate.may_pass = is_counted and healthy + starting - needed >= max(1, len(lost))
+            if is_counted and healthy + starting - needed >= max(1, len(lost)):
+                fate.refused_until = _UNTIL_STARTED
         elif is_ready and fate.action == "drain":
             on_drained_nodes[fate.pod["spec"]["nodeName"]].append(fate)
     yield from ((pdb, allowed, group) for group in on_drained_nodes.values() if len(group) > allowed)
+
+
+def _operator_may_release(pdb: Object, owner: Owner, fate: Fate, cluster: Snapshot) -> bool:
+    """Return whether a PDB may hold a custom controller's single pod only until its node is cordoned.
+
+    Longhorn then deletes the PDB of the node's instance manager, and database operators move the primary's
+    label to a standby. A pod with a PVC and without a standby has nothing to hand over to.
+    """
+    expected_pods = (pdb.get("status") or {}).get("expectedPods")
+    is_custom = owner.live is None and not owner.is_missing
+    if not is_custom or fate.action not in ("drain", "remove") or expected_pods != 1:
+        return False
+    return not requirements.claim_names(fate.pod) or any(
+        controllers.workload_of(pod) == owner.workload
+        and cluster.is_serving(pod)
+        and pod["spec"]["nodeName"] != fate.pod["spec"]["nodeName"]
+        for pod in cluster.all("Pod")
+    )
 
 
 def _allows(pdb: Object, count: int) -> str:
@@ -135,4 +161,4 @@ def _allows(pdb: Object, count: int) -> str:
 def _refuse(fate: Fate, reason: str) -> None:
     """Only a migration overrides PDBs with the administrator's consent."""
     remedy = "" if fate.action == "migrate" else BINDING_PDB
-    fate.refusal, fate.may_pass = reason + remedy, False
+    fate.refusal, fate.refused_until = reason + remedy, ""

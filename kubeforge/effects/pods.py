@@ -41,8 +41,8 @@ class Fate(msgspec.Struct, kw_only=True):
     """Whether the scheduler's filters have to decide."""
     refusal: str = ""
     """Why it cannot be evicted."""
-    may_pass: bool = False
-    """Whether the refusal ends if the pods that are starting get ready."""
+    refused_until: str = ""
+    """What may end the refusal without the administrator's help, if anything."""
     harm: str = ""
     """What is lost although it returns."""
     is_intended: bool = False

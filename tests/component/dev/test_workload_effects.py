@@ -132,6 +132,44 @@ def test_pdb_stops_a_command_unless_it_only_waits_for_pods_that_are_starting(sit
     assert refusal.value.hint == "no pod was disrupted; add replicas or relax the PDB"
 
 
+def test_drain_is_tried_if_an_operator_may_lift_the_pdb_of_a_single_pod(site: Site) -> None:
+    """Longhorn deletes the PDB of a cordoned node's instance manager, and CloudNativePG switches over."""
+    pods = {
+        "instance-manager": ("instance-manager", SECOND, []),
+        "primary": ("replicated", SECOND, volumes := site.local_volume(SECOND)),
+        "standby": ("replicated", FIRST, []),
+        "single": ("single", SECOND, volumes),
+    }
+    for name, (owner, node, pod_volumes) in pods.items():
+        reference = {"apiVersion": "example.com/v1", "kind": "Custom", "name": owner, "uid": owner}
+        metadata = {
+            "name": name,
+            "labels": {"app": name},
+            "ownerReferences": [reference | {"controller": True}],
+        }
+        spec = {"nodeName": node, "containers": [{"name": "a", "image": "a"}], "volumes": pod_volumes}
+        pod = {"metadata": metadata, "spec": spec}
+        site.call(lambda api, pod=pod: api.create(resources.PODS, pod, site.namespace))
+    site.deploy("web", on=SECOND)
+    site.wait_for_ready(5)
+    for name in ("instance-manager", "primary", "single", "web"):
+        spec = {"minAvailable": 1, "selector": {"matchLabels": {"app": name}}}
+        site.create(resources.POD_DISRUPTION_BUDGETS, name, spec=spec)
+    eventually(
+        lambda: all(
+            pdb["status"].get("expectedPods") for pdb in site.items(resources.POD_DISRUPTION_BUDGETS)
+        ),
+        "the PDBs' status",
+    )
+
+    effects = site.effects(site.inventory(), drained={SECOND: "drained"})
+    assert reasons(effects).keys() == {"single", "web"}
+    assert "instance-manager" not in reasons(site.effects(removed={SECOND: "removed"}))
+    (effect,) = (effect for effect in effects.workloads if effect.workload.name == "instance-manager")
+    assert effect.reason.startswith("until its operator responds to the cordon, its PodDisruptionBudget")
+    assert "instance-manager" in reasons(site.effects(replacements=EVERY_POD))
+
+
 def test_pod_comes_back_if_its_volume_is_moved_or_its_node_joins_again(site: Site) -> None:
     site.deploy("db", volumes=site.local_volume(SECOND))
     site.wait_for_ready(1)
