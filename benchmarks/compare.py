@@ -4,7 +4,8 @@
     python benchmarks/compare.py --peers /opt/upstream/bin --rows 'api/pods-list*' dns --scale 0.1
 
 A figure is the server's CPU time for one operation, or its RSS. A ratio below 1 means that KubeForge uses
-less. If a group fails, the table has the other groups' rows and the exit code is 1.
+less. Each figure is the median of three runs, in which the sides take turns. If a group fails, the table has
+the other groups' rows and the exit code is 1.
 """
 
 import argparse
@@ -111,19 +112,21 @@ def measure_group(group: str, rows: list[str], options: argparse.Namespace) -> t
     """Measures the sides in turn. Returns their median figures and a message for each side that failed."""
     sides = [options.only] if options.only else SIDES
     runs: list[Results] = [{"peers": {}} | {side: {} for side in sides} for _ in range(options.runs)]
-    failures = []
+    failures: dict[str, str] = {}
     for run, side_name in itertools.product(runs, sides):
+        if side_name in failures:
+            continue
         print(f"Measuring {group} ({side_name}) in process {os.getpid()}", file=sys.stderr, flush=True)
         try:
             measure_side(group, rows, side_name, options, run)
         except (Exception, SystemExit) as error:
             traceback.print_exception(error, limit=0 if isinstance(error, Failure) else None)
-            failures.append(f"{group} ({side_name}) is incomplete: {str(error)[:300]}")
+            failures[side_name] = f"{group} ({side_name}) is incomplete: {str(error)[:300]}"
     results: Results = {"peers": runs[0]["peers"]} | {side: {} for side in sides}
     for side_name, name in itertools.product(sides, (f"{group}/{row}" for row in rows)):
         values = [run[side_name][name] for run in runs if name in run[side_name]]
         results[side_name][name] = statistics.median(values) if values else None  # Replaces older figures.
-    return results, failures
+    return results, list(failures.values())
 
 
 def measure_groups(
@@ -192,11 +195,11 @@ def main() -> int:
     add("--list", action="store_true", help="list the rows and exit")
     add("--scale", type=float, default=1.0, help="factor for the number of objects, at least 0.01")
     add("--jobs", type=int, choices=range(1, len(GROUPS) + 1), default=1, help="groups to run at once")
-    add("--runs", type=int, choices=range(1, 10), default=1, help="take the median of this many runs")
+    add("--runs", type=int, choices=range(1, 10), default=3, help="take the median of this many runs")
     add("--only", choices=SIDES, help="measure only this side")
     add("--update", type=Path, help="like --out, but keep the file's figures for what is not measured now")
     add("--source", type=Path, default=measure.ROOT, help="measure this checkout of KubeForge")
-    add("--profile", type=Path, help="write py-spy's stacks for each of our rows to this directory")
+    add("--profile", type=Path, help="write stack samples for each of our rows to this directory")
     options = parser.parse_args()
     if not options.scale >= 0.01:
         parser.error("--scale must be at least 0.01.")
@@ -222,7 +225,8 @@ def main() -> int:
             results[section] |= values
         for file in filter(None, (options.out, options.update)):
             file.write_text(json.dumps(results, indent=1) + "\n")
-    run_info = {**results["machine"], **results["peers"], "client": results["client"], "scale": options.scale}
+    run_info = {**results["machine"], **results["peers"], "client": results["client"]}
+    run_info |= {"scale": options.scale, "runs": options.runs}
     print(
         *(f"{name}: {value}" for name, value in run_info.items()),
         "",

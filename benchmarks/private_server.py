@@ -47,7 +47,7 @@ def start_server(
             stack.callback(lambda: [server.process.kill() for server in launcher.servers])
         pids: dict[str, int] = {}
         flags = {**extra_flags, **({"workers": str(options.workers)} if options.workers else {})}
-        # Since 1.36, upstream's refuses to advertise the loopback address. Nothing connects to this one.
+        # Upstream's refuses to advertise the loopback address. Nothing connects to this one.
         flags.setdefault("advertise_address", "192.0.2.1")
         if options.start == "etcd":
             process, etcd_flags = _start_etcd(directory, launcher.authority)

@@ -112,7 +112,7 @@ def _build_pod(number: int) -> dataset.Object:
         "resources": {"requests": {"cpu": "5m", "memory": "8Mi"}},
         "volumeMounts": [{"name": "token", "mountPath": "/var/run/secrets/kubernetes.io/serviceaccount"}],
     }
-    # The usual token volume is spelled out, because some builds of the API server add sources to it.
+    # The usual token volume is spelled out, because a peer with OpenShift's patches adds a source to it.
     sources = [
         {"serviceAccountToken": {"path": "token", "expirationSeconds": 3607}},
         {"configMap": {"name": "kube-root-ca.crt"}},

@@ -117,11 +117,11 @@ class Side:
             yield
             return
         self.profiles.mkdir(parents=True, exist_ok=True)
-        command = [str(Path(sys.executable).with_name("py-spy")), "record", "--format=raw", "--nonblocking"]
-        command += ["--subprocesses", "--function", f"--pid={self.pid}", f"-o{self.profiles / row}.txt"]
+        command = [sys.executable, "-m", "profiling.sampling", "attach", "--all-threads", "--mode=cpu"]
+        command += ["--sampling-rate=250", "--collapsed", f"-o{self.profiles / row}.txt", str(self.pid)]
         with subprocess.Popen(command, stdout=subprocess.DEVNULL) as profiler:
             try:
-                time.sleep(0.5)
+                time.sleep(2)  # Until it has attached.
                 yield
             finally:
                 profiler.send_signal(signal.SIGINT)

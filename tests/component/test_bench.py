@@ -12,7 +12,7 @@ SCRIPT = Path(__file__).parents[2] / "benchmarks/compare.py"
 
 
 def run_benchmark_comparison(*arguments, **options):
-    command = [sys.executable, SCRIPT, "--scale=0.01", *arguments]
+    command = [sys.executable, SCRIPT, "--scale=0.01", "--runs=1", *arguments]
     return subprocess.run(command, capture_output=True, text=True, timeout=900, **options)
 
 
