@@ -27,7 +27,7 @@ def gzip_if_accepted(request: http.Request, response: http.Response) -> http.Res
     parts = [response.body] if isinstance(response.body, bytes) else response.body
     if sum(map(len, parts)) < MIN_GZIP_BYTES:
         return response
-    compressor = gzip_codec.new_compressor()
+    compressor = gzip_codec.Compressor()
     body = b"".join([*map(compressor.compress, parts), compressor.flush()])
     return http.Response(
         response.status, body, response.content_type, [*response.headers, ENCODING_HEADER, VARY_HEADER]

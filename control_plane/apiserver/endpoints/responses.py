@@ -97,7 +97,7 @@ async def stream_response(
 ) -> None:
     """Sends a long response piece by piece, no faster than the client reads it and in time slices."""
     add_warnings(request, context)
-    gzip = gzip_codec.new_compressor() if accepts_gzip(request) else None
+    gzip = gzip_codec.Compressor() if accepts_gzip(request) else None
     output = request.start(200, content_type, (ENCODING_HEADER, VARY_HEADER) if gzip else ())
     pacer = offloading.Pacer()
     async for chunk in chunks if isinstance(chunks, AsyncIterator) else _to_async_iterator(chunks):

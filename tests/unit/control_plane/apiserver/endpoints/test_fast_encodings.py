@@ -342,6 +342,20 @@ def test_yaml_writer_output_matches_libyaml():
 @pytest.mark.parametrize("library", [gzip_codec._library, zlib], ids=["default", "zlib"])
 def test_both_compression_libraries_write_gzip(library, monkeypatch):
     monkeypatch.setattr(gzip_codec, "_library", library)
-    data, stream = msgspec.json.encode(list(Dataset(scale=0.01).pods())), gzip_codec.new_compressor()
+    data, stream = msgspec.json.encode(list(Dataset(scale=0.01).pods())), gzip_codec.Compressor()
     assert gzip.decompress(stream.compress(data[:999]) + stream.compress(data[999:]) + stream.flush()) == data
     assert gzip.decompress(gzip_codec.compress(data)) == gzip_codec.decompress(gzip.compress(data)) == data
+
+
+@pytest.mark.parametrize("library", [gzip_codec._library, zlib], ids=["default", "zlib"])
+@pytest.mark.parametrize("order", ["", "e", "s", "sp", "ps", "spess", "ttsp"])
+def test_gzip_stream_with_helm_secrets_is_one_member_of_the_usual_size(library, order, monkeypatch):
+    monkeypatch.setattr(gzip_codec, "_library", library)
+    dataset = Dataset(scale=0.004)
+    pods = msgspec.json.encode(list(dataset.pods()))
+    pieces = {"e": b"", "s": msgspec.json.encode(next(dataset.helm_secrets())), "p": pods}
+    pieces["t"] = base64.b64encode(pods)
+    chunks, stream = [pieces[letter] for letter in order], gzip_codec.Compressor()
+    compressed = b"".join([*map(stream.compress, chunks), stream.flush()])
+    assert zlib.decompress(compressed, zlib.MAX_WBITS | 16) == b"".join(chunks)
+    assert len(compressed) < 1.02 * len(gzip_codec.compress(b"".join(chunks))) + 20
