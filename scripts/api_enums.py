@@ -11,7 +11,7 @@ import re
 import sys
 from pathlib import Path
 
-from control_plane.api import schema
+from control_plane.api import generate, schema
 
 _FUNCTION = re.compile(r"^func schema_k8sio_api_(\w+?)_(v\w+?)_(\w+)\(", re.MULTILINE)
 _FIELD = re.compile(r'^\t{5}"(\w+)": \{$', re.MULTILINE)
@@ -35,6 +35,7 @@ def main(directory: str) -> None:
     found = enums(Path(directory, "pkg/generated/openapi/zz_generated.openapi.go").read_text())
     text = json.dumps(found, separators=(",", ":"), sort_keys=True)
     schema.ENUMS_FILE.write_bytes(gzip.compress(text.encode(), compresslevel=9, mtime=0))
+    generate.main()  # The published schemas include the values.
 
 
 if __name__ == "__main__":

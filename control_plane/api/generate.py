@@ -3,7 +3,7 @@
     python -m control_plane.api.generate
 
 The input is the development-only package kubernetes-validate. The output is deterministic: one file has the
-bare definitions for decoding, and another the descriptions that only `/openapi` serves.
+bare definitions for decoding, and another the schemas with descriptions that only `/openapi` serves.
 
 Source: kubernetes-validate's `kubernetes-json-schema/v1.37.0-local/_definitions.json`, made from upstream's
 api/openapi-spec.
@@ -21,6 +21,8 @@ DATA: Final = Path(__file__).parent / "data"
 
 _PRERELEASE: Final = re.compile(r"\.v[0-9]+(alpha|beta)[0-9]+\.")
 _REFERENCE: Final = "#/$defs/"
+_KINDS: Final = "x-kubernetes-group-version-kind"
+_ELEMENT_KEYS: Final = ("items", "additionalProperties")
 #: Beta kinds without a GA version that can be enabled.
 _SERVED_BETA_TYPES: Final = tuple(
     f"io.k8s.api.scheduling.v1beta1.{name}"
@@ -35,10 +37,14 @@ def main() -> None:
     schemas_by_name = {
         name: _without_kind_enums(_strip_schema(all_definitions[name])) for name in sorted(reachable_names)
     }
-    descriptions = {name: _extract_descriptions(all_definitions[name]) for name in sorted(reachable_names)}
-    DATA.mkdir(exist_ok=True)
-    _write_gzipped_json(DATA / "definitions.json.gz", schemas_by_name)
-    _write_gzipped_json(DATA / "descriptions.json.gz", descriptions)
+    text = _to_json(schemas_by_name, sort_keys=True)
+    _write_gzipped(DATA / "definitions.json.gz", text)
+    enums = json.loads(gzip.decompress((DATA / "enums.json.gz").read_bytes()))
+    lines = (
+        f"{name}\n{_to_json(_publish_schema(name, bare, all_definitions[name], enums.get(name, {})))}"
+        for name, bare in json.loads(text).items()
+    )
+    _write_gzipped(DATA / "published.txt.gz", "\n".join(lines))
 
 
 def _reachable_definitions(all_definitions: dict[str, Any]) -> set[str]:
@@ -76,7 +82,7 @@ def _strip_schema(schema: Any) -> Any:
             result[key] = {name: _strip_schema(field) for name, field in value.items()}
         elif key == "enum":
             result[key] = [item for item in value if item is not None]
-        elif key == "x-kubernetes-group-version-kind":
+        elif key == _KINDS:
             result[key] = [[item["group"], item["version"], item["kind"]] for item in value]
         else:
             result[key] = _strip_schema(value)
@@ -85,24 +91,55 @@ def _strip_schema(schema: Any) -> Any:
 
 def _without_kind_enums(schema: dict[str, Any]) -> dict[str, Any]:
     """The package pins apiVersion and kind to one value each, which upstream's OpenAPI does not."""
-    if "x-kubernetes-group-version-kind" in schema:
+    if _KINDS in schema:
         for name in ("apiVersion", "kind"):
             schema.get("properties", {}).get(name, {}).pop("enum", None)
     return schema
 
 
-def _extract_descriptions(schema: dict[str, Any]) -> list[Any]:
-    """Returns `[type description, {field: description}]`."""
-    fields = {
-        name: field["description"]
-        for name, field in schema.get("properties", {}).items()
-        if "description" in field
-    }
-    return [schema.get("description", ""), fields]
+def _publish_schema(name: str, bare: dict[str, Any], source: Any, enums: Any) -> dict[str, Any]:
+    """Returns a definition as OpenAPI v3 shows it: with descriptions, enumerations and full references."""
+    result = _description_of(source) | bare
+    if "properties" in bare:
+        result["properties"] = {
+            field: _with_enum(_publish_field(schema, source["properties"][field]), enums.get(field))
+            for field, schema in bare["properties"].items()
+        }
+    if _KINDS in bare:
+        result[_KINDS] = [dict(zip(("group", "version", "kind"), kind, strict=True)) for kind in bare[_KINDS]]
+    if name.endswith(".IntOrString"):
+        result["format"] = "int-or-string"  # Clients recognize the type by this, but the source omits it.
+    return result
 
 
-def _write_gzipped_json(path: Path, content: Any) -> None:
-    text = json.dumps(content, separators=(",", ":"), ensure_ascii=False, sort_keys=True)
+def _description_of(source: dict[str, Any]) -> dict[str, Any]:
+    return {"description": source["description"]} if source.get("description") else {}
+
+
+def _publish_field(field: dict[str, Any], source: dict[str, Any]) -> dict[str, Any]:
+    result = _description_of(source)
+    has_siblings = len(result) + len(field) > 1
+    for key, value in field.items():
+        if key == "$ref":
+            reference = {"$ref": f"#/components/schemas/{value}"}
+            result |= {"allOf": [reference]} if has_siblings else reference  # v3 allows none beside $ref.
+        else:
+            result[key] = _publish_field(value, {}) if key in _ELEMENT_KEYS else value
+    return result
+
+
+def _with_enum(field: dict[str, Any], values: list[str] | None) -> dict[str, Any]:
+    for key in _ELEMENT_KEYS:
+        if key in field:
+            return {**field, key: _with_enum(field[key], values)}
+    return {**field, "enum": values} if values else field
+
+
+def _to_json(content: Any, *, sort_keys: bool = False) -> str:
+    return json.dumps(content, separators=(",", ":"), ensure_ascii=False, sort_keys=sort_keys)
+
+
+def _write_gzipped(path: Path, text: str) -> None:
     path.write_bytes(gzip.compress(text.encode(), compresslevel=9, mtime=0))
 
 

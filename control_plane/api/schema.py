@@ -29,8 +29,8 @@ type Form = Literal[
 
 _DATA: Final = Path(__file__).parent / "data"
 DEFINITIONS_FILE: Final = _DATA / "definitions.json.gz"
-#: `{definition: [description, {field: description}]}`
-DESCRIPTIONS_FILE: Final = _DATA / "descriptions.json.gz"
+#: Two lines for each definition: its name, and its OpenAPI v3 schema in JSON.
+PUBLISHED_FILE: Final = _DATA / "published.txt.gz"
 ENUMS_FILE: Final = _DATA / "enums.json.gz"
 _META: Final = "io.k8s.apimachinery.pkg.apis.meta.v1."
 _EXTENSIONS: Final = "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1."

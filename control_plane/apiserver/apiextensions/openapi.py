@@ -6,8 +6,10 @@ Source: kubernetes/apiextensions-apiserver pkg/controller/openapi/builder/builde
 import hashlib
 from functools import cache
 
+import msgspec
+
 from control_plane.api.meta import Object
-from control_plane.apiserver import descriptions
+from control_plane.apiserver import published_schemas
 from control_plane.apiserver.apiextensions import schemas
 from control_plane.apiserver.apiextensions.crd_info import CrdInfo, Version
 
@@ -23,10 +25,9 @@ _DESCRIPTION_SOURCE_KIND = "io.k8s.api.core.v1.Pod"
 @cache
 def _standard_field_descriptions(definition_name: str) -> dict[str, str]:
     """Returns the descriptions of the standard fields, which clients expect on custom resources too."""
-    field_docs = descriptions.descriptions_for_definition(definition_name)[1]
-    return {
-        name: field_docs[name] for name in ("apiVersion", "kind", "metadata", "items") if name in field_docs
-    }
+    fields = msgspec.json.decode(published_schemas.encoded_schemas()[definition_name])["properties"]
+    names = ("apiVersion", "kind", "metadata", "items")
+    return {name: fields[name]["description"] for name in names if name in fields}
 
 
 def fingerprint(crd: CrdInfo, version: Version) -> str:

@@ -17,7 +17,7 @@ import msgspec
 
 from control_plane import KUBERNETES_VERSION
 from control_plane.api import codec, meta, schema, scheme
-from control_plane.apiserver import descriptions, gzip_codec
+from control_plane.apiserver import gzip_codec, published_schemas
 from control_plane.apiserver.endpoints import openapi_parts, openapi_paths, openapi_v2
 from control_plane.apiserver.registry.catalog import Catalog
 
@@ -28,6 +28,7 @@ V3_PROTOBUF: Final = "application/com.github.proto-openapi.spec.v3@v1.0+protobuf
 
 _NAME = re.compile(rb'([\w.-]{1,1024})"')
 _REFERENCE: Final = re.compile(r'\$ref":"([^"]+)"')
+_WRAPPED_REFERENCE: Final = re.compile(rb'"allOf":\[\{("\$ref":"[^"]+")\}\]')
 _INFO: Final = {"title": "Kubernetes", "version": KUBERNETES_VERSION}
 _BEARER_SECURITY_SCHEME: Final = {
     "BearerToken": {
@@ -38,7 +39,6 @@ _BEARER_SECURITY_SCHEME: Final = {
     }
 }
 _COMPONENTS: Final = "#/components/schemas/"
-_INT_OR_STRING = "io.k8s.apimachinery.pkg.util.intstr.IntOrString"
 _VERSION_PATH: Final = "version"
 _VERSION_INFO: Final = "io.k8s.apimachinery.pkg.version.Info"
 _DEFINITIONS: Final = "#/definitions/"
@@ -144,7 +144,8 @@ class Documents:
         names = _reachable_definitions(
             [*_referenced_names(paths, _DEFINITIONS), *_ALWAYS_INCLUDED_DEFINITIONS]
         )
-        return {"paths": dict(sorted(paths.items())), "definitions": _described_schemas(names, _DEFINITIONS)}
+        definitions = {name: _v2_builtin_schema(name) for name in names}
+        return {"paths": dict(sorted(paths.items())), "definitions": definitions}
 
     # -- version 3
 
@@ -196,7 +197,7 @@ class Documents:
                 *_ALWAYS_INCLUDED_DEFINITIONS,
             ]
         )
-        return _v3_document(paths, {**_described_schemas(names, _COMPONENTS), **custom_definitions})
+        return _v3_document(paths, {**_v3_schemas(names), **custom_definitions})
 
     def v3_hash(self, group_version_path: str) -> str:
         """Returns a hash of a document's inputs, without building the document."""
@@ -248,7 +249,7 @@ def _version_document() -> bytes:
             "401": {"description": "Unauthorized"},
         },
     }
-    return _v3_document({"/version/": {"get": operation}}, _described_schemas([_VERSION_INFO], _COMPONENTS))
+    return _v3_document({"/version/": {"get": operation}}, _v3_schemas([_VERSION_INFO]))
 
 
 def _v2_definitions(build: Callable[[], Mapping[str, meta.Object]]) -> meta.Object:
@@ -277,69 +278,19 @@ def _reachable_definitions(names: Iterable[str]) -> list[str]:
     return sorted(visited)
 
 
-def _described_schemas(names: Iterable[str], prefix: str) -> dict[str, meta.Object]:
-    """The definitions with their descriptions; `prefix` says where references point."""
-    bare_definitions = schema.definitions()
-    schemas = {
-        name: _describe_schema(
-            bare_definitions[name], *descriptions.descriptions_for_definition(name), prefix
-        )
-        for name in names
-    }
-    for name in schemas.keys() & descriptions.enums().keys():
-        properties = schemas[name]["properties"]
-        for field, values in descriptions.enums()[name].items():
-            properties[field] = _with_enum(properties[field], values)
-    if _INT_OR_STRING in schemas:
-        # Clients recognize the type by this format, which the source of our definitions omits.
-        schemas[_INT_OR_STRING]["format"] = "int-or-string"
-    return schemas
+def _v3_schemas(names: Iterable[str]) -> dict[str, msgspec.Raw]:
+    schemas = published_schemas.encoded_schemas()
+    return {name: msgspec.Raw(schemas[name]) for name in names}
 
 
-def _with_enum(field: meta.Object, values: list[str]) -> meta.Object:
-    for key in ("items", "additionalProperties"):
-        if key in field:
-            return {**field, key: _with_enum(field[key], values)}
-    return {**field, "enum": values}
-
-
-def _describe_schema(
-    source: meta.Object, description: str, fields: dict[str, str], prefix: str
-) -> meta.Object:
-    result: meta.Object = {"description": description} if description else {}
-    for key, value in source.items():
-        if key == "properties":
-            result[key] = {
-                name: _describe_property(field, fields.get(name, ""), prefix) for name, field in value.items()
-            }
-        elif key == "x-kubernetes-group-version-kind":
-            result[key] = [
-                {"group": group, "version": version, "kind": kind} for group, version, kind in value
-            ]
-        elif key == "oneOf" and prefix == _DEFINITIONS:
-            # OpenAPI v2 has no oneOf, so the serialized type is used.
-            result["type"] = "string"
-        else:
-            result[key] = value
-    return result
-
-
-def _describe_property(field: meta.Object, description: str, prefix: str) -> meta.Object:
-    if "$ref" not in field and "items" not in field and "additionalProperties" not in field:
-        return {"description": description, **field} if description else field
-    result: meta.Object = {"description": description} if description else {}
-    for key, value in field.items():
-        if key == "$ref":
-            # OpenAPI v3 allows no siblings of $ref, so it is wrapped.
-            if prefix == _COMPONENTS and (description or len(field) > 1):
-                result["allOf"] = [{"$ref": prefix + value}]
-            else:
-                result["$ref"] = prefix + value
-        elif key in ("items", "additionalProperties"):
-            result[key] = _describe_property(value, "", prefix)
-        else:
-            result[key] = value
-    return result
+def _v2_builtin_schema(name: str) -> meta.Object:
+    """OpenAPI v2 allows siblings of $ref. It has no oneOf, so the serialized type is used."""
+    text = _WRAPPED_REFERENCE.sub(rb"\1", published_schemas.encoded_schemas()[name])
+    text = text.replace(f'"{_COMPONENTS}'.encode(), f'"{_DEFINITIONS}'.encode())
+    return dict(
+        ("type", "string") if key == "oneOf" else (key, value)
+        for key, value in msgspec.json.decode(text).items()
+    )
 
 
 def _v2_path_item(item: meta.Object) -> meta.Object:
