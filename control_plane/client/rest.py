@@ -83,7 +83,7 @@ class Client:
     def __init__(
         self, config: ClientConfig, user_agent: str = "kubeforge", *, dial: Dial | None = None
     ) -> None:
-        self._config = config
+        self._config, self._address = config, urlsplit(config.server)
         self._dial = dial
         self._user_agent = user_agent
         self._pool: Pool | None = None
@@ -105,7 +105,7 @@ class Client:
 
     def _get_pool(self) -> Pool:
         if self._pool is None:
-            address = urlsplit(self._config.server)
+            address = self._address
             tls = self._config.ssl_context() if self._dial is None else None
             if tls is not None:
                 tls_resumption.enable_session_resumption(tls)
@@ -120,7 +120,7 @@ class Client:
 
     async def reload(self, config: ClientConfig) -> None:
         """Uses new credentials for new requests; requests under way on the old connections are cut."""
-        self._config = config
+        self._config, self._address = config, urlsplit(config.server)
         self._close_connections()
 
     async def close(self) -> None:
@@ -199,7 +199,7 @@ class Client:
 
     def _notify_observers(self, method: str, code: str, seconds: float | None = None) -> None:
         for observer in observers:
-            observer(urlsplit(self._config.server).netloc, method, code, seconds)
+            observer(self._address.netloc, method, code, seconds)
 
     def _build_headers(
         self, content_type: str | None, token: str, accept_header: str = ""
@@ -212,7 +212,7 @@ class Client:
         return headers
 
     def _request_target(self, path: str, params: Parameters | None) -> str:
-        target = quote(urlsplit(self._config.server).path.rstrip("/") + path, safe=_URL_SAFE_CHARS)
+        target = quote(self._address.path.rstrip("/") + path, safe=_URL_SAFE_CHARS)
         return f"{target}?{urlencode(params)}" if params else target
 
     async def raw(
@@ -249,9 +249,10 @@ class Client:
                     else self._get_pool().exchange(method, target, headers, body)
                 )
                 async with asyncio.timeout(timeout or _REQUEST_TIMEOUT) as deadline, exchange as response:
-                    status, retry_after = response.status, response.retry_after
+                    status = response.status
+                    retry_after = response.retry_after if status == 429 else ""
                     limit = max_bytes if status < 300 else min(max_bytes, limits.OBJECT_RESPONSE_BYTES)
-                    data = await _read_body(response.chunks(), limit, None if timeout else deadline)
+                    data = await _read_body(response, limit, None if timeout else deadline)
             except OSError as error:
                 self._notify_observers(method, "<error>")
                 raise Unavailable(f"{method} {path}: {type(error).__name__}: {error}") from error
@@ -491,7 +492,7 @@ class Client:
                 self._notify_observers("GET", str(response.status))
                 if response.status >= 300:
                     async with asyncio.timeout(_REQUEST_TIMEOUT):
-                        raise error_from_response(response.status, await _read_body(response.chunks(), limit))
+                        raise error_from_response(response.status, await _read_body(response, limit))
                 buffer = bytearray()
                 async for chunk in _with_idle_timeout(response.chunks(), WATCH_SILENCE):
                     *lines, partial_line = chunk.split(b"\n")
@@ -520,11 +521,13 @@ def _report_write(
 
 
 async def _read_body(
-    chunks: AsyncIterator[bytes], max_bytes: int, deadline: asyncio.Timeout | None = None
+    response: Connection | streams.StreamResponse, max_bytes: int, deadline: asyncio.Timeout | None = None
 ) -> bytes:
     """The whole body. The deadline moves for as long as it arrives at a useful rate."""
+    if isinstance(response, Connection) and (body := response.take_complete_body(max_bytes)) is not None:
+        return body
     parts, size, next_progress = [], 0, _MIN_PROGRESS_BYTES
-    async for chunk in chunks:
+    async for chunk in response.chunks():
         parts.append(chunk)
         size += len(chunk)
         if size > max_bytes:

@@ -11,7 +11,7 @@ import asyncio
 import contextlib
 import socket
 import ssl
-from collections.abc import AsyncIterator, Callable, Iterable
+from collections.abc import Callable, Iterable
 
 from multidict import CIMultiDict
 
@@ -70,6 +70,22 @@ class Connection(protocol.ClientProtocol):
         return self.headers.get("Retry-After", "")
 
 
+class Exchange:
+    """One request, as a context manager. One from ``contextlib`` would cost an asynchronous generator."""
+
+    __slots__ = ("_connection", "_pool", "_request")
+
+    def __init__(self, pool: Pool, method: str, head: bytes, body: bytes | None) -> None:
+        self._pool, self._request = pool, (method, head, body)
+
+    async def __aenter__(self) -> Connection:
+        self._connection = await self._pool._send_request(*self._request)
+        return self._connection
+
+    async def __aexit__(self, *_: object) -> None:
+        self._pool._release(self._connection)
+
+
 class Pool:
     """The connections to one host and port, over TLS if ``tls`` is set.
 
@@ -116,31 +132,28 @@ class Pool:
             connection.abort()
         self._open_connections.clear()
 
-    @contextlib.asynccontextmanager
-    async def exchange(
+    def exchange(
         self, method: str, target: str, headers: Iterable[tuple[str, str]], body: bytes | None = None
-    ) -> AsyncIterator[Connection]:
-        """Sends a request for an encoded path and query, and yields once the response headers arrive.
+    ) -> Exchange:
+        """Sends a request for an encoded path and query. The block starts once the response headers arrive.
 
         A request that only reads is retried if its idle connection turns out to be closed.
 
         Raises: OSError, including ``ConnectionBroken`` and ssl.SSLError.
         """
-        request_head = self._encode_request_head(method, target, headers, body)
-        connection = await self._send_request(method, request_head, body)
-        try:
-            yield connection
-        finally:
-            if connection.is_finished and not self._closed:
-                connection.idle_since = asyncio.get_running_loop().time()
-                connection.has_served_request = True
-                self._idle_connections.append(connection)
-                if self._connection_waiters:
-                    del self._connection_waiters[first_waiter := next(iter(self._connection_waiters))]
-                    first_waiter.set()
-            else:
-                self._open_connections.discard(connection)
-                connection.abort()
+        return Exchange(self, method, self._encode_request_head(method, target, headers, body), body)
+
+    def _release(self, connection: Connection) -> None:
+        if connection.is_finished and not self._closed:
+            connection.idle_since = asyncio.get_running_loop().time()
+            connection.has_served_request = True
+            self._idle_connections.append(connection)
+            if self._connection_waiters:
+                del self._connection_waiters[first_waiter := next(iter(self._connection_waiters))]
+                first_waiter.set()
+        else:
+            self._open_connections.discard(connection)
+            connection.abort()
 
     async def _send_request(self, method: str, request_head: bytes, body: bytes | None) -> Connection:
         while True:
@@ -169,8 +182,8 @@ class Pool:
     def _encode_request_head(
         self, method: str, target: str, headers: Iterable[tuple[str, str]], body: bytes | None
     ) -> bytes:
-        fields = [(name, value) for name, value in headers]
-        if not any(name.lower() == "host" for name, _ in fields):
+        fields = [*headers]
+        if "host" not in [name.lower() for name, _ in fields]:
             fields.insert(0, ("Host", self.http_authority))
         if body is not None or method in ("POST", "PUT", "PATCH"):
             fields.append(("Content-Length", str(len(body or b""))))

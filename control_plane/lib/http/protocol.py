@@ -32,7 +32,7 @@ def format_request_head(method: str, target: str, headers: Iterable[tuple[str, s
 
     Raises: ValueError for a line break, which would allow header injection.
     """
-    lines = [f"{method} {target} HTTP/1.1", *(f"{name}: {value}" for name, value in headers)]
+    lines = [f"{method} {target} HTTP/1.1", *[f"{name}: {value}" for name, value in headers]]
     text = "".join(lines)
     if "\r" in text or "\n" in text:
         raise ValueError("a header or the request target contains a line break")
@@ -119,6 +119,16 @@ class ClientProtocol(asyncio.Protocol, abc.ABC):
             if self._is_response_complete:
                 return
             await self._wait_for_data()
+
+    def take_complete_body(self, limit: int) -> bytes | None:
+        """Returns the body if all of it has arrived, as a small one has with the headers, and if it fits."""
+        if not self._is_response_complete or self._buffered_bytes > limit:
+            return None
+        data = b"".join(self._chunks)
+        self._chunks.clear()
+        self._buffered_bytes = 0
+        self._resume_reading()
+        return data
 
     async def read_body(self) -> bytes:
         parts = [chunk async for chunk in self.chunks()]
