@@ -109,7 +109,14 @@ def _field_bounds(data: bytes, position: int, end: int, wire_type: int) -> tuple
 class _Reader:
     """A message type's fields by tag."""
 
-    __slots__ = ("bytes_setters", "definition", "known_field_numbers", "number_setters", "required_fields")
+    __slots__ = (
+        "bytes_setters",
+        "definition",
+        "known_field_numbers",
+        "number_setters",
+        "required_fields",
+        "strings",
+    )
 
     def __init__(self, definition: str) -> None:
         self.definition = definition
@@ -117,10 +124,16 @@ class _Reader:
         self.required_fields: tuple[tuple[str, Callable[[], Any]], ...] = ()
         self.bytes_setters: dict[int, _BytesSetter] = {}
         self.number_setters: dict[int, _NumberSetter] = {}
+        #: The name of each string field, and whether it is kept if empty. Most fields are strings, so they
+        #: are read without a setter.
+        self.strings: dict[int, tuple[str, bool]] = {}
         self.known_field_numbers: set[int] = set()
 
     def add(self, row: protobuf_table.Row) -> None:
         self.known_field_numbers.add(row.number)
+        if row.type.form == "string":
+            self.strings[row.number << 3 | 2] = row.name, row.pointer or not row.omitempty
+            return
         bytes_fields, number_fields = _field_setters(row)
         if bytes_fields is not None:
             self.bytes_setters[row.number << 3 | (1 if row.type.form == "double" else 2)] = bytes_fields
@@ -144,7 +157,7 @@ class _Reader:
         return result
 
     def read_into(self, result: meta.Object, data: bytes, position: int, end: int, depth: int) -> None:
-        bytes_fields, number_fields = self.bytes_setters, self.number_setters
+        bytes_fields, number_fields, strings = self.bytes_setters, self.number_setters, self.strings
         while position < end:
             key = data[position]
             position += 1
@@ -172,8 +185,11 @@ class _Reader:
                     raise Malformed("a field extends past the end of its message")
             else:
                 position, stop = _field_bounds(data, position, end, wire_type)
-            setter = bytes_fields.get(key)
-            if setter is not None:
+            if key in strings:
+                name, keeps_empty = strings[key]
+                if stop > position or keeps_empty:
+                    result[name] = _read_string(data, position, stop, depth)
+            elif (setter := bytes_fields.get(key)) is not None:
                 setter(result, data, position, stop, depth)
             else:
                 self._skip_unknown_field(key)

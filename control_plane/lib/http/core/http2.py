@@ -8,6 +8,7 @@ Source: RFC 9113; limits as k8s.io/apiserver/pkg/server/secure_serving.go and ne
 
 import asyncio
 import struct
+from collections.abc import Sequence
 
 from control_plane.api import limits
 from control_plane.lib.grpc import frames, hpack
@@ -159,12 +160,15 @@ class Http2Connection(asyncio.Protocol):
             self.server.connections.discard(stream)
             stream.on_closed()
 
-    def write(self, data: bytes | memoryview) -> None:
+    def write(self, data: bytes | memoryview, payload: Sequence[bytes] = (), payload_size: int = 0) -> None:
+        """Queues a frame. A payload in parts is copied only when the whole queue is joined."""
+        was_empty = not self._write_queue
         self._write_queue.append(data)
-        self._queued_bytes += len(data)
+        self._write_queue += payload
+        self._queued_bytes += len(data) + payload_size
         if self._queued_bytes >= MAX_PIECE_BYTES:
             self._flush()
-        elif len(self._write_queue) == 1:
+        elif was_empty:
             self.loop.call_soon(self._flush)
 
     def _count_control_frame(self) -> None:
@@ -209,7 +213,7 @@ class Http2Connection(asyncio.Protocol):
         self._send_window -= size
         stream.send_window -= size
         flags = frames.END_STREAM if end else 0
-        self.write(b"".join((frames.encode_frame_header(frames.DATA, flags, stream.stream_id, size), *parts)))
+        self.write(frames.encode_frame_header(frames.DATA, flags, stream.stream_id, size), parts, size)
         return True
 
     def queue_blocked_stream(self, stream: Http2Stream) -> None:
