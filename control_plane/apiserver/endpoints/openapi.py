@@ -26,7 +26,6 @@ V2_PROTOBUF: Final = "application/com.github.proto-openapi.spec.v2@v1.0+protobuf
 V2_PROTOBUF_VALID: Final = "application/com.github.proto-openapi.spec.v2.v1.0+protobuf"
 V3_PROTOBUF: Final = "application/com.github.proto-openapi.spec.v3@v1.0+protobuf"
 
-_NAME = re.compile(rb'([\w.-]{1,1024})"')
 _REFERENCE: Final = re.compile(r'\$ref":"([^"]+)"')
 _WRAPPED_REFERENCE: Final = re.compile(rb'"allOf":\[\{("\$ref":"[^"]+")\}\]')
 _INFO: Final = {"title": "Kubernetes", "version": KUBERNETES_VERSION}
@@ -42,6 +41,9 @@ _COMPONENTS: Final = "#/components/schemas/"
 _VERSION_PATH: Final = "version"
 _VERSION_INFO: Final = "io.k8s.apimachinery.pkg.version.Info"
 _DEFINITIONS: Final = "#/definitions/"
+_NAME_AFTER: Final = {
+    prefix: re.compile(prefix.encode() + rb'([\w.-]{1,1024}+)"') for prefix in (_COMPONENTS, _DEFINITIONS)
+}
 # Types that are always included, even if no path references them.
 _ALWAYS_INCLUDED_DEFINITIONS: Final = (
     schema.STATUS,
@@ -265,8 +267,7 @@ def _source_digest() -> bytes:
 
 
 def _referenced_names(content: Any, prefix: str) -> Iterable[str]:
-    matches = map(_NAME.match, codec.encode(content).split(prefix.encode())[1:])
-    return [name.decode() for name in dict.fromkeys(match[1] for match in matches if match)]
+    return [name.decode() for name in set(_NAME_AFTER[prefix].findall(codec.encode(content)))]
 
 
 def _reachable_definitions(names: Iterable[str]) -> list[str]:

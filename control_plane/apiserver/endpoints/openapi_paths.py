@@ -349,11 +349,9 @@ def _shared_parameter(name: str, resource: scheme.Resource) -> meta.Object:
     }
 
 
-@memo.bounded_cache(16)
 def _build_responses(
     codes: tuple[str, ...], definition_name: str, media_types: tuple[str, ...]
 ) -> meta.Object:
-    """The result is shared and must not be changed."""
     body: Any = _schema_reference(definition_name) if definition_name else {"type": "string"}
     content = {media_type: {"schema": body} for media_type in media_types}
     responses: meta.Object = {code: {"description": _CODES[code], "content": content} for code in codes}
