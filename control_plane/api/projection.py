@@ -45,9 +45,12 @@ class Projection:
             obj = msgspec.json.decode(data)
         return obj
 
-    def project_json(self, data: bytes) -> bytes:
-        """The object's JSON without the parts that are not needed."""
-        shortened = elide_long_strings(data)
+    def project_json(self, data: bytes, shortened: bytes = b"") -> bytes:
+        """The object's JSON without the parts that are not needed.
+
+        ``shortened`` is the result of ``elide_long_strings``, if the caller has it.
+        """
+        shortened = shortened or elide_long_strings(data)
         if shortened is not data:
             with contextlib.suppress(msgspec.DecodeError):  # What was elided was not in a string.
                 result = self._project(shortened)

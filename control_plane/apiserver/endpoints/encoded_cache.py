@@ -38,6 +38,11 @@ class EncodedCache:
         cached_item = self._current_period_items.get((convert, entry.key))
         return cached_item[1] if cached_item is not None and cached_item[0] is entry.data else None
 
+    def put(self, convert: Convert, entry: Entry, result: bytes) -> None:
+        """Stores a result that the caller has computed."""
+        with self._lock:
+            self._put_all({(convert, entry.key): (entry.data, result)})
+
     def get(self, convert: Convert, entry: Entry) -> bytes:
         """Returns ``convert(entry.data)``."""
         return self.peek(convert, entry) or self.get_all(convert, (entry,))[0]

@@ -170,10 +170,13 @@ class Renderer:
             if len(entry.data) < _MIN_REDUCE_BYTES:
                 continue
             data = encoded_cache.shared_cache.peek(project_json, entry)
-            if data is None and len(projection.elide_long_strings(entry.data)) > responses.CHUNK_BYTES:
-                data = await offloading.offload(user, encoded_cache.shared_cache.get, project_json, entry)
-            elif data is None:
-                data = encoded_cache.shared_cache.get(project_json, entry)
+            if data is None:
+                shortened = projection.elide_long_strings(entry.data)
+                if len(shortened) > responses.CHUNK_BYTES:
+                    data = await offloading.offload(user, encoded_cache.shared_cache.get, project_json, entry)
+                else:
+                    data = project_json(entry.data, shortened)
+                    encoded_cache.shared_cache.put(project_json, entry, data)
             result[index] = msgspec.structs.replace(entry, data=data)
             if pacer.is_pause_due:
                 await pacer.pause()
