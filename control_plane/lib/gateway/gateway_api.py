@@ -12,6 +12,7 @@ import msgspec
 from control_plane.api.meta import Object, ObjectKey, key_of, labels_of, name_of, namespace_of, uid_of
 from control_plane.api.resources import GroupVersionResource
 from control_plane.lib.gateway import (
+    acme_challenges,
     backend_tls,
     budget,
     client_certificates,
@@ -37,6 +38,7 @@ from control_plane.lib.gateway.model import (
     ANY,
     Backend,
     Certificate,
+    Challenge,
     Choice,
     Fault,
     Frontend,
@@ -267,6 +269,8 @@ class _Planner:
         """With exclusive hosts, the routes' hostnames by port and by the namespace of their listener."""
         self._fallback_matches: dict[tuple[int, str, str], dict[str, list[route_rules.Match]]] = {}
         """With exclusive hosts, those of wildcards and ``ANY`` by port, both hostnames, and namespace."""
+        self._challenges: dict[tuple[int, str], list[Challenge]] = {}
+        """By port and listener hostname."""
         self._route_states_by_choice: dict[tuple[str, Choice], list[States]] = {}
         self._over_budget: list[Fault] = []
 
@@ -470,11 +474,18 @@ class _Planner:
                     self._backend_tls_policies.record_gateway_backends(
                         listener.gateway, variant_rules.services
                     )
+                self._backends |= variant_rules.backends
+                self._traffic_splits |= variant_rules.splits
+                if acme_challenges.is_challenge_route(route):
+                    self._challenges.setdefault((listener.port, listener.host), []).extend(
+                        Challenge(host, match.path, match.choice.target)
+                        for host in names
+                        for match in variant_rules.matches
+                    )
+                    continue
                 if self._cluster.has_exclusive_hosts:
                     by_namespace = self._owned_hosts.setdefault(listener.port, {})
                     by_namespace.setdefault(listener.owner.key.namespace, set()).update(set(names) - {ANY})
-                self._backends |= variant_rules.backends
-                self._traffic_splits |= variant_rules.splits
                 for host in names if variant_rules.matches or states["Accepted"].is_true else ():
                     by_host = self._route_matches.setdefault((listener.port, listener.host), {})
                     by_host.setdefault(host, []).extend(variant_rules.matches)
@@ -531,6 +542,12 @@ class _Planner:
                 (certificate_name(key), entry.owner.key.namespace)
                 for entry in port_listeners
                 for key in entry.certificates
+            ),
+            challenges=tuple(
+                challenge
+                for listener_host in by_listener
+                for challenge in self._challenges.get((port, listener_host), ())
+                if hosts.most_specific_pattern(by_listener, challenge.host) == listener_host
             ),
         )
 

@@ -15,6 +15,7 @@ from control_plane.api.meta import (
 )
 from control_plane.api.resources import GroupVersionResource
 from control_plane.lib.gateway import (
+    acme_challenges,
     gateway_api,
     host_ownership,
     hosts,
@@ -102,7 +103,8 @@ def _rule_claims(ingress: Object) -> Iterator[Claim]:
     namespace = namespace_of(ingress)
     for rule in (ingress.get("spec") or {}).get("rules") or ():
         if rule.get("host"):
-            yield Claim(HostUse(namespace, str(rule["host"])))
+            is_challenge = acme_challenges.is_challenge_rule(rule)
+            yield Claim(HostUse(namespace, str(rule["host"])), is_challenge=is_challenge)
 
 
 def _alias_claims(ingress: Object) -> Iterator[Claim]:
@@ -155,7 +157,7 @@ def _route_claims(
     known: dict[tuple[Owner, str], tuple[set[str], frozenset[tuple[str, str]]]] = {}
 
     def claims_of(route: Object) -> Iterator[Claim]:
-        namespace = namespace_of(route)
+        namespace, is_challenge = namespace_of(route), acme_challenges.is_challenge_route(route)
         for reference in route["spec"].get("parentRefs") or ():
             key = ObjectKey(reference.get("namespace") or namespace, reference["name"])
             owner = Owner(reference.get("kind", "Gateway"), key)
@@ -174,7 +176,7 @@ def _route_claims(
             names, delegations = known[owner, namespace]
             for host in (str(name).lower() for name in route["spec"].get("hostnames") or ()):
                 if hosts.most_specific_pattern(names, host):
-                    yield Claim(HostUse(namespace, host, owner), parent.address, delegations)
+                    yield Claim(HostUse(namespace, host, owner), parent.address, delegations, is_challenge)
 
     for resource in kinds.ROUTES:
         yield from (_Source(claims_of(route), route) for route in objects.get(resource, ()))

@@ -39,6 +39,8 @@ class Claim(NamedTuple):
     address: str = ""
     #: The hostnames of the listeners that are open to the claimant, each with its namespace.
     delegations: frozenset[tuple[str, str]] = frozenset()
+    #: Whether it is only for an ACME challenge, which gives no ownership.
+    is_challenge: bool = False
 
 
 @dataclasses.dataclass(frozen=True)
@@ -116,9 +118,11 @@ def decide(
         host: names for host, names in (host_namespaces or {}).items() if hosts.is_valid_hostname(host)
     }
     claims, refused, considered = _within_limits(
-        claim for claim in claims if not hosts.is_listed(claim.use.host, shared_hosts)
+        claim for claim in _challenges_last(claims) if not hosts.is_listed(claim.use.host, shared_hosts)
     )
     addresses = {address: _Address(assigned) for address in {"", *(claim.address for claim in claims)}}
+    challenges = [claim for claim in claims if claim.is_challenge]
+    claims = [claim for claim in claims if not claim.is_challenge]
     for claim in claims:
         addresses[claim.address].expect(claim)
     for item in addresses.values():
@@ -138,10 +142,22 @@ def decide(
         elif addresses[claim.address].owners[claim.use.host] == claim.use.namespace:
             name = f"{claim.use.host}@{claim.address}" if claim.address else claim.use.host
             records.setdefault(claim.use.namespace, set()).add(name)
+    refused.update(claim.use for claim in challenges if not addresses[claim.address].allows_challenge(claim))
     shared = dict.fromkeys(filter(hosts.is_valid_hostname, shared_hosts), ())
     users = {name: address.users() | shared for name, address in addresses.items() if address.owners}
     listed = frozenset(refused)
     return Decision(Refusals(listed, considered, shared_hosts) if considered else listed, records, users)
+
+
+def _challenges_last(claims: Iterable[Claim]) -> Iterator[Claim]:
+    """Only the first claim of each use counts, and a challenge must not stand in for a full one."""
+    challenges: dict[HostUse, Claim] = {}
+    for claim in claims:
+        if claim.is_challenge:
+            challenges.setdefault(claim.use, claim)
+        else:
+            yield claim
+    yield from challenges.values()
 
 
 def _within_limits(claims: Iterable[Claim]) -> tuple[list[Claim], set[HostUse], dict[str, set[HostUse]]]:
@@ -239,7 +255,21 @@ class _Address:
 
     def allows(self, claim: Claim) -> bool:
         host = claim.use.host
-        return host in self.owners and (self._is_available(host, claim) or self._is_delegator(claim, host))
+        return host in self.owners and self._may_use(claim, host)
+
+    def allows_challenge(self, claim: Claim) -> bool:
+        names = (claim.use.host, *hosts.covering_wildcards(claim.use.host))
+        owned = next((name for name in names if name in self.owners), None)
+        return owned is None or self._may_use(claim, owned)
+
+    def _may_use(self, claim: Claim, host: str) -> bool:
+        """A Gateway's namespace may use the hosts that their owners serve on its Gateways.
+
+        It holds their certificates, so its routes must be able to answer their challenges.
+        """
+        use = claim.use
+        is_own_gateway = use.parent is not None and use.parent.key.namespace == use.namespace
+        return self._is_available(host, claim) or (is_own_gateway and self._is_entrusted(host, use.namespace))
 
     def _is_available(self, host: str, claim: Claim) -> bool:
         return any(
@@ -249,9 +279,10 @@ class _Address:
 
     def _is_delegator(self, claim: Claim, host: str) -> bool:
         """Whether it is a listener's claim, in a namespace to which the host's owner entrusts the host."""
-        return claim.use.is_listener and any(
-            claim.use.namespace in self._delegators.get((host, owner), ()) for owner in self._owners_of(host)
-        )
+        return claim.use.is_listener and self._is_entrusted(host, claim.use.namespace)
+
+    def _is_entrusted(self, host: str, namespace: str) -> bool:
+        return any(namespace in self._delegators.get((host, owner), ()) for owner in self._owners_of(host))
 
 
 def users_of(users_by_host: Mapping[str, tuple[str, ...]], host: str) -> tuple[str, ...]:

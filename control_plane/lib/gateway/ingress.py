@@ -17,6 +17,7 @@ import msgspec
 
 from control_plane.api.meta import Object, ObjectKey, key_of, name_of, namespace_of, uid_of
 from control_plane.lib.gateway import (
+    acme_challenges,
     closed_paths,
     ingress_backends,
     ingress_classes,
@@ -37,7 +38,16 @@ from control_plane.lib.gateway.ingress_selection import (
 )
 from control_plane.lib.gateway.ingress_selection import ingress_class_name as ingress_class_name
 from control_plane.lib.gateway.ingress_selection import managed_ingresses as managed_ingresses
-from control_plane.lib.gateway.model import ANY, FORBIDDEN, Fault, Plan, Route, Site, certificate_name
+from control_plane.lib.gateway.model import (
+    ANY,
+    FORBIDDEN,
+    Challenge,
+    Fault,
+    Plan,
+    Route,
+    Site,
+    certificate_name,
+)
 from control_plane.lib.gateway.nginx import directives, options
 
 log = logging.getLogger(__name__)
@@ -94,6 +104,7 @@ class _Planner:
         """By host, the namespace of its oldest Ingress."""
         self._canaries: dict[tuple[str, ...], tuple[Object, options.Options, Object]] = {}
         self._canary_rules: list[str] = []
+        self._challenges: list[Challenge] = []
         self._path_reader = ingress_paths.PathReader(self._backend_builder, self._problems)
 
     def build_plan(self) -> Plan:
@@ -114,6 +125,7 @@ class _Planner:
                     admitted_ingresses.append((ingress, opts))
                 if opts is None or not opts.canary:
                     self._certificate_selector.https_redirect_hosts |= ingress_tls.redirected_hosts(ingress)
+        admitted_ingresses = list(self._separate_challenges(admitted_ingresses))
         self._passthrough_by_host = ingress_passthrough.backends_by_host(
             admitted_ingresses, self._backend_builder
         )
@@ -152,6 +164,7 @@ class _Planner:
             files=self._output.files,
             passwords=self._output.password_hashes,
             catch_all_namespace=_catch_all_namespace(ingress for ingress, _ in admitted_ingresses),
+            challenges=tuple(self._challenges),
         )
 
     @contextlib.contextmanager
@@ -233,6 +246,25 @@ class _Planner:
             if ingress_paths.needs_regex(protection.chosen, path):
                 self._path_reader.regex_hosts.add((namespace_of(ingress), host))
         return msgspec.structs.replace(protection.chosen, app_root="", www_redirect=False, header_bytes=0)
+
+    def _separate_challenges(
+        self, ingresses: Iterable[tuple[Object, options.Options]]
+    ) -> Iterator[tuple[Object, options.Options]]:
+        """Adds the ACME challenges, and yields what remains of the Ingresses."""
+        for ingress, opts in ingresses:
+            rest: Object | None = ingress
+            with self._isolate_errors(ingress):
+                challenges = list(acme_challenges.challenge_paths(ingress))
+                for host, path in challenges:
+                    # Rewrites, redirects and protocols are meant for the application, not for the solver.
+                    solver_opts = msgspec.structs.replace(options.DEFAULTS, access=opts.access)
+                    location = directives.Location("/".join(key_of(ingress)), solver_opts, host, path["path"])
+                    backend = self._backend_builder.resolve_backend(ingress, path["backend"], location)
+                    self._challenges.append(Challenge(host, path["path"], backend))
+                if challenges:
+                    rest = acme_challenges.without_challenges(ingress)
+            if rest is not None:
+                yield rest, opts
 
     def _add_ingress(self, ingress: Object, opts: options.Options) -> None:
         spec, name = ingress.get("spec") or {}, "/".join(key_of(ingress))

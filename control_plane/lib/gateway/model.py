@@ -181,6 +181,14 @@ class ClientValidation(msgspec.Struct, frozen=True):
     is_required: bool = True
 
 
+class Challenge(msgspec.Struct, frozen=True):
+    """The path of an ACME challenge, which takes precedence over all other routing of its host."""
+
+    host: str
+    path: str
+    backend: str
+
+
 class Frontend(msgspec.Struct, frozen=True, kw_only=True):
     """A Gateway port. HAProxy binds ``port``, and clients connect to ``public``.
 
@@ -198,6 +206,7 @@ class Frontend(msgspec.Struct, frozen=True, kw_only=True):
     """The Gateway, if it has a dedicated address."""
     certificate_users: tuple[tuple[str, str], ...] = ()
     """Each certificate's name with the namespace of a listener that has it."""
+    challenges: tuple[Challenge, ...] = ()
 
 
 class Certificate(msgspec.Struct, frozen=True):
@@ -252,6 +261,8 @@ class Plan(msgspec.Struct, frozen=True):
     """With exclusive hosts, ``Decision.users`` of ``host_ownership``."""
     catch_all_namespace: str = ""
     """The namespace of all Ingresses that serve requests for unknown hosts, if they have only one."""
+    challenges: tuple[Challenge, ...] = ()
+    """Those of Ingresses."""
 
 
 def merge_plans(ingresses: Plan, gateways: Plan) -> Plan:

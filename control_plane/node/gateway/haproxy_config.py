@@ -22,7 +22,14 @@ from control_plane.lib.gateway import (
 )
 from control_plane.lib.gateway.model import ANY, Backend, Endpoint, Frontend, Plan, Site
 from control_plane.lib.gateway.nginx import body_limit, paths, subrequests
-from control_plane.node.gateway import bind_lines, frontends, ingress_certificates, ingress_port, owned_hosts
+from control_plane.node.gateway import (
+    bind_lines,
+    challenges,
+    frontends,
+    ingress_certificates,
+    ingress_port,
+    owned_hosts,
+)
 
 CONFIG = "haproxy.cfg"
 SOURCES = "backend-sources.list"
@@ -153,6 +160,7 @@ def render(plan: Plan, slots: Slots, settings: Settings, default_certificate: by
         "secure.map": _encode_map_file(f"{site.host} 1" for site in plan.sites if site.secure),
         **{name: _encode_map_file(lines) for name, lines in _path_maps(plan)},
         **{name: _encode_map_file(lines) for name, lines in frontends.map_file_lines(plan).items()},
+        **{name: _encode_map_file(lines) for name, lines in challenges.map_file_lines(plan).items()},
         **{name: _encode_map_file(lines) for name, lines in owned_hosts.map_file_lines(plan).items()},
         **{
             frontends.crt_list_name(frontend): _encode_map_file(frontends.crt_list_entries(frontend))
@@ -431,6 +439,7 @@ def _render_http_routing(
             )
             yield from (f"    {line}" for line in parameter_rules)
         yield from (f"    {line}" for line in plan.canaries)
+    yield from (f"    {line}" for line in challenges.lookup_rules(plan, gateways, ingresses=ingresses))
     yield _NOT_FOUND
     # Behind a load balancer or another proxy, clients still use the standard port, and their Host has none.
     standard_port = _STANDARD_PORTS[scheme] if ingresses else port
