@@ -82,6 +82,7 @@ nav:
       - ingress.md
       - ingress-nginx.md
       - gateway-api.md
+      - lets-encrypt.md
       - gateway-tenants.md
       - storage.md
       - images.md
