@@ -195,6 +195,7 @@ need-older-upstream: $(UPSTREAM_OLDER_BIN)/kubelet
 need-opensearch: $(OPENSEARCH)
 need-tofu: $(if $(shell command -v tofu),,.cache/opentofu/bin/tofu)
 need-registry: $(if $(shell command -v docker-registry),,.cache/bin/docker-registry)
+need-pebble: $(if $(shell command -v pebble),,.cache/bin/pebble)
 need-cosign: $(if $(shell command -v cosign),,.cache/bin/cosign)
 need-coredns: $(if $(shell command -v coredns),,.cache/bin/coredns)
 need-minio: $(if $(shell command -v minio)$(and $(PLATFORM_SOURCES),$(wildcard $(PLATFORM_SOURCES)/bin/minio)),,.cache/bin/minio)
@@ -239,10 +240,10 @@ endef
 .cache/bin/coredns: .cache/coredns/bin/coredns
 	mkdir -p $(@D) && ln -sf ../coredns/bin/coredns $@
 
-# The package is only unpacked, because installing it would start a registry on this computer at each boot.
-.cache/bin/docker-registry:
-	mkdir -p $(@D) && work=$$(mktemp -d) && (cd $$work && apt-get download -qq docker-registry && dpkg-deb -x *.deb .) \
-	  && mv $$work/usr/bin/docker-registry $@ && rm -r $$work
+# The packages are only unpacked. Installing docker-registry would start it on this computer at each boot.
+.cache/bin/docker-registry .cache/bin/pebble:
+	mkdir -p $(@D) && work=$$(mktemp -d) && (cd $$work && apt-get download -qq $(@F) && dpkg-deb -x *.deb .) \
+	  && mv $$work/usr/bin/$(@F) $@ && rm -r $$work
 
 # -- Measurements.
 

@@ -48,12 +48,18 @@ class Site:
 
     def write_inventory(self, workers: Object = WORKERS, **extra_settings: object) -> None:
         settings = {
-            "name": NAME,
-            "cgroup_driver": "cgroupfs",
             "hardening": "baseline",
             "network": self.products[0].SETTINGS if self.products else {},
-            "gateway": {"enabled": True},
             "monitoring": {"enabled": True},
+        }
+        self.write_default_inventory(workers, **settings | extra_settings)
+
+    def write_default_inventory(self, workers: Object, **extra_settings: object) -> None:
+        """Only the products, and the settings that they need on these machines."""
+        settings = {
+            "name": NAME,
+            "cgroup_driver": "cgroupfs",
+            "gateway": {"enabled": True},
             "registries": {
                 "*": {"mirrors": [f"http://{self.stack.host_address}:{_MIRROR_PORT}"], "fallback": False}
             },
@@ -63,6 +69,7 @@ class Site:
         groups = {
             group: {"hosts": {name: {"ansible_host": address} for name, address in hosts.items()}}
             for group, hosts in {"control_plane": CONTROL_PLANE, "workers": workers}.items()
+            if hosts
         }
         inventory = {"all": {"vars": {"kubeforge": settings}, "children": groups}}
         self.servers.add_connection_settings(inventory)
@@ -119,18 +126,21 @@ def timed(what: str) -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def prepare_site(directory: Path, *, has_products: bool = True) -> Iterator[Site]:
-    """Starts the machines with their firewalls, and the registry mirror."""
+def prepare_site(
+    directory: Path, product_names: Sequence[str] | None = None, workers: Object = WORKERS
+) -> Iterator[Site]:
+    """Starts the machines with their firewalls, and the registry mirror.
+
+    Without ``product_names``, the environment selects the products.
+    """
     sources = Path(path).resolve() if (path := os.environ.get("PLATFORM_SOURCES")) else None
-    names = os.environ.get("PLATFORM_PRODUCTS", " ".join(PRODUCTS)).split()
-    products = [
-        importlib.import_module(f"tests.platform_stack.products.{name}")
-        for name in (os.environ.get("PLATFORM_PLUGIN") or "calico", *names)
-        if has_products
-    ]
+    if product_names is None:
+        plugin = os.environ.get("PLATFORM_PLUGIN") or "calico"
+        product_names = [plugin, *os.environ.get("PLATFORM_PRODUCTS", " ".join(PRODUCTS)).split()]
+    products = [importlib.import_module(f"tests.platform_stack.products.{name}") for name in product_names]
     images = (sources or directory) / "images"
     images.mkdir(exist_ok=True)
-    addresses = CONTROL_PLANE | WORKERS
+    addresses = CONTROL_PLANE | workers
     with (
         machines.provision_servers(
             directory, f"{NAME}-servers", f"{PREFIX}.0/24", addresses, mirror=True
@@ -141,7 +151,7 @@ def prepare_site(directory: Path, *, has_products: bool = True) -> Iterator[Site
         (directory / "helm").symlink_to(REPOSITORY / ".cache/bin/helm-4.3")
         cleanup.enter_context(pytest.MonkeyPatch.context()).setenv("PATH", str(directory), prepend=os.pathsep)
         cleanup.callback(
-            Mirror(images, stack.host_address, _MIRROR_PORT, pulls=has_products and not sources).close
+            Mirror(images, stack.host_address, _MIRROR_PORT, pulls=bool(products) and not sources).close
         )
         for name in addresses:
             servers.shell(name, _FIREWALL)

@@ -75,7 +75,7 @@ def soak(site: Site, seconds: float, record: Path) -> None:
 
 @pytest.mark.timeout(_SOAK_SECONDS + 4 * 3600)
 def test_no_service_keeps_growing(tmp_path: Path) -> None:
-    with prepare_site(tmp_path, has_products=False) as site:
+    with prepare_site(tmp_path, product_names=()) as site:
         site.write_inventory()
         site.kubeforge("up")
         usage.allow_scraping(site.stack.cluster)
