@@ -7,6 +7,9 @@ import sys
 from pathlib import Path
 
 import pytest
+import typer
+
+from kubeforge.cli import main
 
 SCRIPT = Path(__file__).parents[2] / "benchmarks/compare.py"
 
@@ -32,6 +35,19 @@ def test_benchmark_with_missing_peer_fails_but_keeps_other_results(tmp_path):
     assert "mean of 2 CPU rows** | | | **0.50** |" in result.stdout
     assert "mean of 1 memory rows** | | | **0.30** |" in result.stdout
     assert json.loads(file.read_text())["ours"]["scheduling/bind"] > 0
+
+
+def test_benchmark_of_commands_accounts_for_every_command(monkeypatch):
+    monkeypatch.syspath_prepend(SCRIPT.parent)
+    from command_timing import table
+
+    commands = {
+        f"{name} {subcommand}".strip()
+        for name, command in typer.main.get_group(main.build_app()).commands.items()
+        for subcommand in getattr(command, "commands", [""])
+        if not command.hidden
+    }
+    assert {row.command for row in table.ROWS.values()} ^ table.NOT_TIMED.keys() == commands
 
 
 def test_benchmark_prints_the_mean_of_the_api_servers_rows(tmp_path):

@@ -61,39 +61,39 @@ for _package in (apiserver, scheduler):
 class Cluster:
     """Starts the process, and sends it requests from this process or its children."""
 
-    def __init__(self, directory: Path, may_change: tuple[str, ...]) -> None:
+    def __init__(self, directory: Path, may_change: tuple[str, ...], server_class: type[Server]) -> None:
         with socket.create_server(("127.0.0.1", 0)) as api, socket.create_server(("127.0.0.1", 0)) as control:
             self.url, self._address = f"https://127.0.0.1:{api.getsockname()[1]}", control.getsockname()
-            server = _Server(directory, api, may_change)
+            server = server_class(directory, api, may_change)
             self._pid = processes.start(lambda: uvloop.run(server.run(control)), directory / "cluster.log")
 
     def close(self) -> None:
         processes.kill(self._pid)
 
     def follow_machines(self) -> None:
-        self._request("follow_machines")
+        self.request("follow_machines")
 
     def settle(self, seconds: float) -> None:
         """Let `seconds` pass on the cluster's clock, and wait until it has nothing left to do."""
-        self._request("settle", seconds)
+        self.request("settle", seconds)
 
     def act(self, name: str) -> None:
         """Call a function of `workloads`, as a user of the cluster."""
-        self._request("act", name)
+        self.request("act", name)
 
     def objects(self) -> list[meta.Object]:
-        return self._request("objects")
+        return self.request("objects")
 
     def forget_violations(self) -> None:
-        self._request("forget_violations")
+        self.request("forget_violations")
 
     def violations(self) -> list[str]:
         try:
-            return self._request("violations")
+            return self.request("violations")
         except ConnectionRefusedError:
             return ["the cluster has crashed, as it does if it cannot decrypt its objects"]
 
-    def _request(self, *request: object) -> Any:
+    def request(self, *request: object) -> Any:
         with socket.create_connection(self._address) as connection, connection.makefile("rb") as replies:
             connection.sendall(json.dumps(request).encode() + b"\n")
             reply = replies.readline()
@@ -114,7 +114,9 @@ class _Running(dev.Cluster):
         await super()._run_components(api, kubelet, *arguments)
 
 
-class _Server:
+class Server:
+    """Runs in the forked process. A request names one of its methods."""
+
     def __init__(self, directory: Path, api_socket: socket.socket, may_change: tuple[str, ...]) -> None:
         self._directory, self._api_socket = directory, api_socket
         self._machines = machines.all_machines(directory)

@@ -26,11 +26,16 @@ class Site:
     """`cache` has the rendered playbooks, which sites share. While it is set, `older` runs the commands."""
 
     def __init__(
-        self, directory: Path, cache: Path, operation: Operation, older: released.Installer | None = None
+        self,
+        directory: Path,
+        cache: Path,
+        operation: Operation,
+        older: released.Installer | None = None,
+        server_class: type[cluster.Server] = cluster.Server,
     ) -> None:
         self.directory, self._cache, self.operation, self.older = directory, cache, operation, older
         self.admin_host, self.machines = "same", machines.all_machines(directory)
-        self.cluster = cluster.Cluster(directory, operation.may_change)
+        self.cluster = cluster.Cluster(directory, operation.may_change, server_class)
 
     @property
     def state(self) -> states.ClusterState:

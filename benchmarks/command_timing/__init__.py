@@ -1,0 +1,1 @@
+"""The parts of `commands.py`: the commands, the cluster on which they run, and the meter."""
