@@ -1,6 +1,7 @@
 """Decodes API server responses into values and errors."""
 
 import contextlib
+from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -61,6 +62,15 @@ class _List(msgspec.Struct, frozen=True):
     metadata: Object | None = None
 
 
+class _RawList(msgspec.Struct, frozen=True):
+    items: list[msgspec.Raw] | None
+    metadata: Object | None = None
+
+
+#: Decodes the JSON of one item of a list, or returns None to leave it out.
+type ItemDecoder = Callable[[msgspec.Raw], Object | None]
+
+_RAW_LIST: Final = msgspec.json.Decoder(_RawList)
 OBJECT: Final = msgspec.json.Decoder(dict[str, Any])
 LIST: Final = msgspec.json.Decoder(_List)
 EVENT: Final = msgspec.json.Decoder(WatchEvent)
@@ -72,6 +82,18 @@ def decode_body[T](decoder: msgspec.json.Decoder[T], data: bytes, request: str) 
         return decoder.decode(data)
     except msgspec.DecodeError as error:
         raise Unavailable(f"{request}: the response is not from a Kubernetes API server: {error}") from error
+
+
+def decode_list(data: bytes, request: str, decode_item: ItemDecoder | None) -> _List:
+    """Decodes a list. Raises: Unavailable if it is not a Kubernetes response."""
+    if decode_item is None:
+        return decode_body(LIST, data, request)
+    raw = decode_body(_RAW_LIST, data, request)
+    try:
+        items = [item for item in map(decode_item, raw.items or ()) if item is not None]
+    except msgspec.DecodeError as error:
+        raise Unavailable(f"{request}: an item of the response is malformed: {error}") from error
+    return _List(items, raw.metadata)
 
 
 def error_from_response(code: int, data: bytes) -> StatusError:

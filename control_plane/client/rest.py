@@ -302,6 +302,7 @@ class Client:
         continue_token: str = "",
         beside_watches: bool = False,
         metadata_only: bool = False,
+        decode_item: responses.ItemDecoder | None = None,
     ) -> ObjectList:
         params: dict[str, str] = {}
         if label_selector:
@@ -324,7 +325,7 @@ class Client:
             accept=accept_header,
             max_bytes=limits.LIST_RESPONSE_BYTES,
         )
-        decoded_body = responses.decode_body(responses.LIST, data, f"GET {path}")
+        decoded_body = responses.decode_list(data, f"GET {path}", decode_item)
         items, meta = decoded_body.items or [], decoded_body.metadata or {}
         for item in items:
             item.setdefault("apiVersion", resource.api_version)

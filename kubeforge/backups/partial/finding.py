@@ -23,7 +23,17 @@ def read(
 
     Raises: errors.KubeforgeError.
     """
+    with opened(inventory, state, file, given) as read_namespace:
+        return read_namespace(namespace)
+
+
+@contextlib.contextmanager
+def opened(
+    inventory: Inventory, state: ClusterState, file: str, given: keys.Keys | None = None
+) -> Iterator[Callable[[str], model.Saved]]:
+    """Like `read`, for several namespaces of one backup."""
     known = restore_preparation.parse_keys(encryption_keys.read_with_retired(state))
+    known = known.also_reading(given) if given else known
     with contextlib.ExitStack() as stack:
         try:
             path = stack.enter_context(locations.open_local_backup(file, inventory, state))
@@ -33,7 +43,7 @@ def read(
             ) from error
         contents = stack.enter_context(restore_preparation.open_backup(path, file))
         authority = (state.pki_dir / "ca.crt").read_text()
-        return reading.read(contents, namespace, known.also_reading(given) if given else known, authority)
+        yield lambda namespace: reading.read(contents, namespace, known, authority)
 
 
 def newest_first(inventory: Inventory, state: ClusterState, warn: Callable[[str], None]) -> list[str]:

@@ -1,16 +1,22 @@
 """Finds the add-ons whose namespace or PVCs are gone, and the backups that have them."""
 
+import contextlib
+import hashlib
+import os
 import shlex
 from collections.abc import Collection
+from pathlib import Path
 
 import msgspec
 
 from control_plane.api import meta, resources
+from control_plane.api.meta import Object
 from control_plane.client import rest
-from kubeforge import errors
+from kubeforge import __version__, api_lists, errors, paths
 from kubeforge.addons import applied_records, release_secrets
 from kubeforge.backups.partial import finding, model, references
 from kubeforge.inventory.model import Inventory
+from kubeforge.state import local as states
 from kubeforge.state.local import ClusterState
 
 
@@ -45,13 +51,10 @@ async def find_gaps(api: rest.Client, names: Collection[str]) -> list[Gap]:
     if not installed:
         return []
     namespaces = {
-        meta.name_of(it) for it in (await api.list(resources.NAMESPACES)).items if not meta.is_deleting(it)
+        meta.name_of(it)
+        async for it in api_lists.each(api, resources.NAMESPACES, metadata_only=True)
+        if not meta.is_deleting(it)
     }
-    claims = {
-        meta.key_of(it)
-        for it in (await api.list(resources.PERSISTENT_VOLUME_CLAIMS, metadata_only=True)).items
-    }
-    stateful_sets = {meta.key_of(it): it for it in (await api.list(resources.STATEFUL_SETS)).items}
     gaps = []
     for record in installed:
         keys = {(key.kind, meta.ObjectKey(key.namespace, key.name)) for key in record.objects}
@@ -63,6 +66,12 @@ async def find_gaps(api: rest.Client, names: Collection[str]) -> list[Gap]:
             }
         needed = {key for kind, key in keys if kind == "PersistentVolumeClaim"}
         sets = {key for kind, key in keys if kind == "StatefulSet"}
+        claims, stateful_sets = set[meta.ObjectKey](), dict[meta.ObjectKey, Object]()
+        for namespace in sorted({key.namespace for key in needed | sets} & namespaces):
+            pvcs = await api.list(resources.PERSISTENT_VOLUME_CLAIMS, namespace, metadata_only=True)
+            claims.update(map(meta.key_of, pvcs.items))
+            for item in (await api.list(resources.STATEFUL_SETS, namespace)).items:
+                stateful_sets[meta.key_of(item)] = item
         for key in sets & stateful_sets.keys():
             needed |= {meta.ObjectKey(key.namespace, name) for name in references.claims(stateful_sets[key])}
         for namespace in sorted({own, *(key.namespace for _, key in keys)} - {""}):
@@ -78,28 +87,70 @@ async def find_gaps(api: rest.Client, names: Collection[str]) -> list[Gap]:
 
 
 def find_losses(inventory: Inventory, state: ClusterState, gaps: Collection[Gap]) -> list[Loss]:
-    """Return the gaps that a backup can fill. Backups are read only if there is a gap."""
-    losses, problems = list[Loss](), list[str]()
+    """Return the gaps that a backup can fill. A backup is read only for a gap that is new to it."""
+    if not gaps:
+        return []
+    losses, problems, misses = dict[Gap, Loss](), list[str](), _Misses(state)
     try:
-        files = finding.newest_first(inventory, state, problems.append) if gaps else []
+        files = finding.newest_first(inventory, state, problems.append)
     except errors.KubeforgeError as error:
         files, problems = [], [error.message]
-    for gap in gaps:
-        failures = list(problems)
-        for file in files:
-            try:
-                if loss := _loss_in(finding.read(inventory, state, file, gap.namespace), gap):
-                    losses.append(loss)
-                    break
-            except errors.KubeforgeError as error:
-                failures.append(error.message)
-        else:
-            if failures and not (gap.claims or gap.stateful_sets or gap.is_unfinished):
-                text = (
-                    f"{_namespace_is_gone(gap)}, and a backup that cannot be read may have it ({failures[0]})"
-                )
-                losses.append(Loss(text, f"kubeforge restore --namespace {gap.namespace}", has_data=True))
-    return losses
+    failures = {gap: list(problems) for gap in gaps}
+    for file in files:
+        unread = misses.unknown(file, [gap for gap in gaps if gap not in losses])
+        if not unread:
+            continue
+        try:
+            with finding.opened(inventory, state, file) as read_namespace:
+                for gap, digest in list(unread.items()):
+                    if loss := _loss_in(saved := read_namespace(gap.namespace), gap):
+                        losses[gap] = loss
+                    elif not saved.unreadable:
+                        misses.digests.add(digest)
+                    del unread[gap]
+        except errors.KubeforgeError as error:
+            for gap in unread:
+                failures[gap].append(error.message)
+    misses.save()
+    for gap, reasons in failures.items():
+        if reasons and not (gap in losses or gap.claims or gap.stateful_sets or gap.is_unfinished):
+            text = f"{_namespace_is_gone(gap)}, and a backup that cannot be read may have it ({reasons[0]})"
+            losses[gap] = Loss(text, f"kubeforge restore --namespace {gap.namespace}", has_data=True)
+    return [losses[gap] for gap in gaps if gap in losses]
+
+
+class _Misses:
+    """Remembers in the user's cache which backups cannot fill which gaps.
+
+    A scheduled backup never changes. A manual one can be overwritten, so a local file's time and size count.
+    """
+
+    def __init__(self, state: ClusterState) -> None:
+        name = f"{hashlib.sha256(_read_if_present(state.pki_dir / 'ca.crt')).hexdigest()}.misses"
+        self._path = paths.cache_root() / "backups" / name
+        self._earlier, self.digests = set(_read_if_present(self._path).split()), set[bytes]()
+
+    def unknown(self, file: str, gaps: Collection[Gap]) -> dict[Gap, bytes]:
+        """Return the gaps that a backup may be able to fill, each with the digest that says it cannot."""
+        version = (os.path.getmtime(file), os.path.getsize(file)) if os.path.isfile(file) else ()
+        questions = {
+            gap: msgspec.json.encode((__version__, file, version, gap), order="sorted") for gap in gaps
+        }
+        digests = {gap: hashlib.sha256(text).hexdigest().encode() for gap, text in questions.items()}
+        self.digests |= self._earlier.intersection(digests.values())
+        return {gap: digest for gap, digest in digests.items() if digest not in self._earlier}
+
+    def save(self) -> None:
+        """Forget the gaps and backups that are gone."""
+        if self.digests != self._earlier:
+            with contextlib.suppress(OSError):
+                states.write_atomic(self._path, b"\n".join(sorted(self.digests)))
+
+
+def _read_if_present(path: Path) -> bytes:
+    with contextlib.suppress(OSError):
+        return path.read_bytes()
+    return b""
 
 
 def _namespace_is_gone(gap: Gap) -> str:

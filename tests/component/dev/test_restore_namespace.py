@@ -172,6 +172,22 @@ def test_single_object_is_replaced_only_with_consent(shop):
     assert base64.b64decode(shop.get(resources.SECRETS, "db")["data"]["password"]) == b"one"
 
 
+def test_backup_is_opened_once_for_the_gaps_that_it_cannot_fill(shop, monkeypatch, tmp_path):
+    opened, open_backup = [], locations.open_local_backup
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
+    monkeypatch.setattr(locations, "list_backups", lambda inventory, state: ([shop.file], []))
+    monkeypatch.setattr(locations, "open_local_backup", lambda *it: opened.append(it) or open_backup(*it))
+
+    def find(*namespaces):
+        gaps = [lost_addons.Gap(name, name) for name in namespaces]
+        return len(lost_addons.find_losses(shop.inventory(), shop.state, gaps)), len(opened)
+
+    assert [find("a", "b"), find("a", "b"), find("b")] == [(0, 1)] * 3
+    assert [find("b", "shop"), find("b", "shop"), find("b")] == [(1, 2), (1, 3), (0, 3)]
+    os.utime(shop.file)
+    assert find("b") == (0, 4)
+
+
 def test_deleted_namespace_works_again_after_an_interrupted_restore(shop, monkeypatch):
     web, admin = (shop.get(resources.SERVICES, name)["spec"] for name in ("web", "admin"))
     old_token = shop.get(resources.SECRETS, "token")["data"]["token"]
