@@ -51,8 +51,15 @@ class Helm:
             addon, namespace, [seconds, *wait_flags, *await self._force_conflict_flags()]
         )
 
-    async def render_chart(self, addon: sources.Addon, namespace: str, *, new: bool) -> list[Object]:
-        """Return the objects that the chart would render. Raises: HelmError."""
+    async def render_chart(
+        self, addon: sources.Addon, namespace: str, *, new: bool, validates: bool = True
+    ) -> list[Object]:
+        """Return the objects that the chart would render.
+
+        An upgrade that `validates` them fetches the API's schemas, which is half of Helm's work.
+
+        Raises: HelmError.
+        """
         can_look_up = await self._is_version_at_least(3, 13)
         try:
             if new:
@@ -61,7 +68,10 @@ class Helm:
             record = await self._run_helm_upgrade(
                 addon if can_look_up else _with_offline_values(addon),
                 namespace,
-                ["--dry-run=server" if can_look_up else "--dry-run"],
+                [
+                    "--dry-run=server" if can_look_up else "--dry-run",
+                    *(() if validates else ("--disable-openapi-validation",)),
+                ],
             )
         except HelmError as error:
             if can_look_up or "template" not in str(error):

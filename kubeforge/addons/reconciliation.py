@@ -249,7 +249,7 @@ class _AddonReconciler:
         is_certain = True
         if addon and any(map(pruning.may_be_kept, keys)):
             try:
-                manifests = await self._helm.render_chart(addon, namespace, new=False)
+                manifests = await self._helm.render_chart(addon, namespace, new=False, validates=False)
             except helm_commands.HelmError:
                 is_certain = False  # If the upgrade works anyway, it adopts what the chart still has.
             else:

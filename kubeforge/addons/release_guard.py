@@ -14,7 +14,7 @@ from control_plane.api import meta
 from control_plane.api.meta import Object
 from control_plane.api.resources import SECRETS, GroupVersionResource
 from control_plane.client import rest
-from kubeforge import errors, helm_records
+from kubeforge import api_lists, errors, helm_records
 from kubeforge.addons import applied_records, kinds, objects, release_secrets, server_side_apply
 
 _ADMINISTRATORS_KINDS = ("Role", "RoleBinding", "ResourceQuota", "LimitRange")
@@ -107,19 +107,15 @@ async def check(
     """
     name, namespace = record.name, record.namespace or "default"
     newest: dict[bool, release_secrets.Release] = {}  # of all revisions, and of the deployed ones
-    token = ""
+    selector = f"owner=helm,name={name}"
     try:
-        while True:
-            selector = f"owner=helm,name={name}"
-            page = await api.list(SECRETS, namespace, label_selector=selector, limit=20, continue_token=token)
+        async for secret in api_lists.each(api, SECRETS, namespace, limit=20, label_selector=selector):
             # Helm ignores a Secret without a record, but may understand one that we cannot read.
-            for secret in (item for item in page.items if (item.get("data") or {}).get("release")):
+            if (secret.get("data") or {}).get("release"):
                 release = release_secrets.read(secret)
                 for is_deployed in {False, release.status == "deployed"}:
                     if newest.setdefault(is_deployed, release).revision < release.revision:
                         newest[is_deployed] = release
-            if not (token := page.continue_token):
-                break
         for release in {release.revision: release for release in newest.values()}.values():
             secret = release.secret
             if key := await _foreign_object(api, discovery, release, rendered, uninstalls=uninstalls):

@@ -20,6 +20,9 @@ from kubeforge.dev.check import list_items
 
 _MAX_MALFORMED = 10
 """How many malformed records of one release are read, because each may take seconds."""
+_MAX_KEPT_CHARACTERS = 4 << 20
+_last_parsed: dict[tuple[str, str], tuple[str, list[Object]]] = {}
+"""A manifest of each add-on's release with its objects. Several checks of a run read the same revision."""
 
 
 class Release(msgspec.Struct, frozen=True, dict=True):
@@ -36,10 +39,17 @@ class Release(msgspec.Struct, frozen=True, dict=True):
 
     @functools.cached_property
     def manifests(self) -> list[Object]:
-        """The objects that the chart was rendered to, without hooks. Raises: helm_records.Malformed."""
-        return [
-            obj for obj in helm_records.parse_objects(self.record.manifest) if obj["metadata"].get("name")
-        ]
+        """The objects that the chart was rendered to, without hooks. Do not change them.
+
+        Raises: helm_records.Malformed.
+        """
+        record = self.record
+        text, objects = _last_parsed.get((record.namespace, record.name), ("", []))
+        if text != record.manifest:
+            objects = helm_records.parse_objects(record.manifest)
+            if len(record.manifest) <= _MAX_KEPT_CHARACTERS:
+                _last_parsed[record.namespace, record.name] = record.manifest, objects
+        return [obj for obj in objects if obj["metadata"].get("name")]
 
     @property
     def is_pending(self) -> bool:
