@@ -90,6 +90,7 @@ class Cluster:
         }
         self._listers: dict[str, Callable[[], list[Object]]] = dict.fromkeys(_WATCHED, list)
         self._event_rows: list[rows.Row] | None = None
+        self._pod_rows = rows.PodRowCache()
         self._has_metrics = True
         self._latest_usage: dict[str, tuple[float, float]] = {}
         self._usage_samples: deque[tuple[float, dict[str, tuple[float, float]]]] = deque(maxlen=_MAX_SAMPLES)
@@ -119,6 +120,8 @@ class Cluster:
             for name, resource in _WATCHED.items():
                 informer: Informer[Object] = Informer(watches, resource)
                 informer.on_change(self._on_event_change if name == "events" else self._bump_revision)
+                if resource is PODS:
+                    informer.on_change(self._pod_rows.forget)
                 self._listers[name] = informer.lister.list
                 group.create_task(informer.run())
 
@@ -268,7 +271,9 @@ class Cluster:
         pod_objects = sorted(self._listers["pods"](), key=key_of)
         objects = msgspec.structs.replace(self._related_objects, nodes=node_objects, pods=pod_objects)
         problems = diagnosis.find_problems(objects, rows.to_datetime(seen_at), self._status)
-        nodes, pods = rows.node_and_pod_rows(node_objects, pod_objects, usage, problems, seen_at)
+        nodes, pods = rows.node_and_pod_rows(
+            node_objects, pod_objects, usage, problems, seen_at, self._pod_rows.pod_row
+        )
         return {
             "revision": self._revision,
             "now": now,

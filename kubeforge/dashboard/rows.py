@@ -5,7 +5,7 @@ A row's `tone` is its health: ok, busy, warn, bad or done.
 
 import datetime
 import re
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
 import msgspec
@@ -168,6 +168,24 @@ def pod_row(obj: Object, usage: tuple[float, float] | None, now: float) -> Row:
     }
 
 
+class PodRowCache:
+    """Keeps the rows of the pods that are running well or have finished, which do not depend on the time."""
+
+    def __init__(self) -> None:
+        self._rows: dict[str, tuple[Object, Row]] = {}
+
+    def pod_row(self, obj: Object, usage: tuple[float, float] | None, now: float) -> Row:
+        known, row = self._rows.get(obj["metadata"]["uid"], (None, {}))
+        if known is not obj:  # An informer replaces an object that changes.
+            row = pod_row(obj, None, now)
+            if row["tone"] in ("ok", "done"):
+                self._rows[row["uid"]] = obj, row
+        return row | {"uses": list(usage) if usage else None}
+
+    def forget(self, obj: Object) -> None:
+        self._rows.pop(obj["metadata"]["uid"], None)
+
+
 def _find_condition(obj: Object, condition_type: str) -> Mapping[str, str]:
     conditions = (obj.get("status") or {}).get("conditions") or ()
     return next((condition for condition in conditions if condition.get("type") == condition_type), {})
@@ -220,6 +238,7 @@ def node_and_pod_rows(
     usage: Mapping[str, tuple[float, float]],
     problems: Iterable[Problem],
     now: float,
+    make_row: Callable[[Object, tuple[float, float] | None, float], Row] = pod_row,
 ) -> tuple[list[Row], list[Row]]:
     """A pod that one of the `problems` affects never looks healthy, not even between two crashes."""
     affected = {label for item in problems if item.severity is not Severity.NOTICE for label in item.affects}
@@ -227,7 +246,7 @@ def node_and_pod_rows(
     pod_rows = []
     pods_by_node: dict[str, list[Row]] = {}
     for pod in pods:
-        row = pod_row(pod, usage.get(str(key_of(pod))), now)
+        row = make_row(pod, usage.get(str(key_of(pod))), now)
         row["node_lost"] = row["node"] in lost_nodes and not row["finished"]
         if row["tone"] != "bad" and (row["node_lost"] or f"pod {key_of(pod)}" in affected):
             row["tone"] = "warn"

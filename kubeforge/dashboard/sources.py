@@ -15,9 +15,9 @@ from typing import Any, Literal, override
 import msgspec
 
 from control_plane.api import errors as api_errors
-from control_plane.api.resources import GroupVersionResource
+from control_plane.api.resources import PODS, GroupVersionResource
 from control_plane.client import config, rest
-from kubeforge import api_session, errors
+from kubeforge import api_lists, api_session, errors
 
 WATCH_SECONDS = 10
 """How often a watch is renewed. Nothing else tells a quiet cluster from a dead connection."""
@@ -126,8 +126,9 @@ class WatchClient(api_session.Client):
         self, resource: GroupVersionResource, namespace: str = "", **options: Any
     ) -> rest.ObjectList:
         source = self._sources[resource.path("")]
+        decode = api_lists.without_managed_fields if resource is PODS else None
         try:
-            page = await super().list(resource, namespace, **options)
+            page = await super().list(resource, namespace, decode_item=decode, **options)
         except api_session.FAILURES as error:
             source.error = error
             raise

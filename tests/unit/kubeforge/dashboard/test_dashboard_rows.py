@@ -168,3 +168,14 @@ def test_event_filter_cannot_guess_a_value_from_a_vault() -> None:
         vault_values.forget()
     counts = [events.select(found, events.Query(filter=text))["matching"] for text in ("password", "hunter")]
     assert counts == [1, 0]
+
+
+def test_row_of_a_healthy_pod_is_computed_once_for_each_version(monkeypatch) -> None:
+    computed, pod_row, cache = [], rows.pod_row, rows.PodRowCache()
+    monkeypatch.setattr(rows, "pod_row", lambda *it: computed.append(it) or pod_row(*it))
+    metadata = {"uid": "u", "name": "web", "namespace": "shop", "creationTimestamp": "2026-12-21T08:00:00Z"}
+    starting = {"metadata": metadata, "spec": {"containers": [{"name": "c"}]}, "status": {"phase": "Pending"}}
+    assert [cache.pod_row(starting, None, NOW + age)["tone"] for age in (0, 600)] == ["busy", "warn"]
+    running = starting | {"status": {"phase": "Running", **container(ready=True)}}
+    assert [cache.pod_row(running, (cpu, 1), NOW)["uses"] for cpu in (1, 2)] == [[1, 1], [2, 1]]
+    assert len(computed) == 3 and cache.pod_row(starting, None, NOW)["tone"] == "busy"
