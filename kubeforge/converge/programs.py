@@ -18,6 +18,8 @@ _PROBE_SECONDS = 5.0
 _EXIT_SECONDS = 120.0
 _MAX_IDLE_PROCESSES = 512
 """Each one takes an ssh process and four file descriptors on this computer."""
+_encoding = threading.Lock()
+"""Without it, the thread of each machine would compress the same programs before any is in the cache."""
 
 
 def prebuild_archives(bundle: Path, *, for_workers: bool) -> None:
@@ -49,9 +51,11 @@ class Process:
 
         Raises: ssh.Unreachable.
         """
-        reply = self._exchange(
-            resources.collection_module("protocol").encode_request(tuple(programs), params, check=check)
-        )
+        with _encoding:
+            request = resources.collection_module("protocol").encode_request(
+                tuple(programs), params, check=check
+            )
+        reply = self._exchange(request)
         return dict(resources.collection_module("replies").accept(programs[-1], reply))
 
     def probe(self) -> None:
