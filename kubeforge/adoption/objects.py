@@ -10,7 +10,7 @@ import msgspec
 from control_plane.api import meta, resources, scheme, url_paths
 from control_plane.client import rest
 from control_plane.lib.tls import certificate_files
-from kubeforge import api_session, errors
+from kubeforge import api_lists, api_session, errors
 from kubeforge.adoption import machines
 from kubeforge.config import external_ips, families
 from kubeforge.pki import kubeconfig
@@ -83,16 +83,6 @@ async def find_kube_system_object(
     return result.items[0] if result.items else {}
 
 
-async def _list_all(api: rest.Client, resource: resources.GroupVersionResource) -> AsyncIterator[meta.Object]:
-    token = ""
-    while True:
-        page = await api.list(resource, limit=500, continue_token=token)
-        for item in page.items:
-            yield item
-        if not (token := page.continue_token):
-            return
-
-
 async def _read_objects(api: rest.Client) -> Objects:
     async def read_config_map_document(name: str, key: str) -> dict[str, Any]:
         return machines.parse_mapping(
@@ -100,10 +90,10 @@ async def _read_objects(api: rest.Client) -> Objects:
         )
 
     volumes: dict[str, str] = {}
-    async for pod in _list_all(api, resources.PODS):
+    async for pod in api_lists.each(api, resources.PODS):
         volume_types = [key for volume in pod["spec"].get("volumes") or () for key in volume if key != "name"]
         volumes |= dict.fromkeys(volume_types, f"pod {meta.namespace_of(pod)}/{meta.name_of(pod)}")
-    async for volume in _list_all(api, resources.PERSISTENT_VOLUMES):
+    async for volume in api_lists.each(api, resources.PERSISTENT_VOLUMES):
         volume_types = [
             key
             for key, source in volume["spec"].items()
@@ -114,15 +104,15 @@ async def _read_objects(api: rest.Client) -> Objects:
                 "raw iscsi" if volume_type == "iscsi" else volume_type for volume_type in volume_types
             ]
         volumes |= dict.fromkeys(volume_types, f"PersistentVolume {meta.name_of(volume)}")
-    services = [service async for service in _list_all(api, _API_SERVICES)]
+    services = [service async for service in api_lists.each(api, _API_SERVICES)]
     has_proxy = await find_kube_system_object(api, resources.DAEMON_SETS, "kube-proxy")
     return Objects(
-        nodes=tuple([node async for node in _list_all(api, resources.NODES)]),
+        nodes=tuple([node async for node in api_lists.each(api, resources.NODES)]),
         kubeadm=await read_config_map_document("kubeadm-config", "ClusterConfiguration"),
         proxy=await read_config_map_document("kube-proxy", "config.conf") if has_proxy else None,
         unserved=tuple([name for service in services async for name in _unserved_resources(api, service)]),
         volumes=volumes,
-        external_ips=external_ips.used_by([item async for item in _list_all(api, resources.SERVICES)]),
+        external_ips=external_ips.used_by([item async for item in api_lists.each(api, resources.SERVICES)]),
     )
 
 

@@ -9,8 +9,7 @@ from typing import Annotated
 import typer
 from rich import table
 
-from control_plane.api.resources import PODS
-from kubeforge import api_session, errors, progress
+from kubeforge import api_lists, api_session, errors, progress
 from kubeforge.cli import common, help, inventories, machine_lookup, output
 from kubeforge.images import (
     archives,
@@ -311,11 +310,11 @@ def _qualified_names(names: list[str]) -> tuple[str, ...]:
 def _images_in_use(state: states.ClusterState) -> tuple[str, ...]:
     pods = api_session.run(
         state,
-        lambda api: api.list(PODS),
+        api_lists.pods,
         doing="cannot ask the API server which images pods use",
         hint="name the images, or see: kubeforge status",
     )
-    return save.pod_images(pods.items)
+    return save.pod_images(pods)
 
 
 @contextlib.contextmanager

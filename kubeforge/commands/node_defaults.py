@@ -8,7 +8,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from control_plane.api import meta, quantity, resources
 from control_plane.api.meta import Object
 from control_plane.client import rest
-from kubeforge import api_session
+from kubeforge import api_lists, api_session
 from kubeforge.config import runtimes
 from kubeforge.consent import Refusal
 from kubeforge.effects import guard, requirements
@@ -43,7 +43,7 @@ def find_refusals(
         return []
 
     async def read(api: rest.Client) -> list[Refusal]:
-        pods = [pod for pod in (await api.list(resources.PODS)).items if not controllers.is_finished(pod)]
+        pods = await api_lists.pods(api, field_selector=api_lists.UNFINISHED)
         refusals: list[Refusal] = []
         if growing:
             nodes = (await api.list(resources.NODES)).items

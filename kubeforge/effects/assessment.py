@@ -1,7 +1,7 @@
 """Compares a change with the cluster's pods.
 
 The cost is one list for each kind, one dry run for each workload that loses a pod, and one run of the
-scheduler's filters for each such pod.
+scheduler's filters for each such pod. For a change that stays within a few namespaces, only those are read.
 """
 
 import asyncio
@@ -58,7 +58,7 @@ def assess(
         return model.Effects(notes=tuple(disruption.notes))
 
     async def compare(api: rest.Client) -> _Assessment:
-        cluster = await snapshot.read(api)
+        cluster = await snapshot.read(api, disruption.namespaces)
         for name, volume in disruption.transferred.items():
             cluster.objects["PersistentVolume"][Ref("PersistentVolume", "", name)] = volume
         if disruption.moves_volumes:

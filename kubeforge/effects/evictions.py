@@ -64,18 +64,12 @@ def check_pdbs(
     stranded_uids: Callable[[list[str]], Collection[str]],
 ) -> None:
     """Note the refusals of PDBs. `stranded_uids` selects the pods that fit on no node but their own."""
-    by_namespace = collections.defaultdict(list)
-    for pdb in cluster.all("PodDisruptionBudget"):
-        by_namespace[meta.namespace_of(pdb)].append(pdb)
+    index = controllers.PdbIndex(cluster.all("PodDisruptionBudget"))
     covered: dict[str, tuple[Object, list[tuple[Owner, Fate]]]] = {}
     for owner, fate in fates:
         if fate.pod.get("status", {}).get("phase") == "Pending" or not (fate.is_evicted or fate.is_replaced):
             continue
-        pdbs = [
-            pdb
-            for pdb in by_namespace[meta.namespace_of(fate.pod)]
-            if controllers.is_covered_by(fate.pod, pdb)
-        ]
+        pdbs = index.covering(fate.pod)
         if pdbs[1:] and fate.is_evicted:
             names = controllers.list_names(map(meta.name_of, pdbs))
             _refuse(fate, f"the API evicts no pod that has more than one PodDisruptionBudget ({names})")
@@ -84,9 +78,8 @@ def check_pdbs(
     healthy, starting = (
         collections.Counter(
             meta.uid_of(pdb)
-            for pod in filter(selects, cluster.all("Pod"))
-            for pdb in by_namespace[meta.namespace_of(pod)]
-            if meta.uid_of(pdb) in covered and controllers.is_covered_by(pod, pdb)
+            for pod in filter(selects, cluster.all("Pod") if covered else ())
+            for pdb in index.covering(pod)
         )
         for selects in (controllers.is_ready, cluster.is_starting)
     )

@@ -22,6 +22,10 @@ class Ref(msgspec.Struct, frozen=True, order=True):
         return f"{self.kind} {f'{self.namespace}/' if self.namespace else ''}{self.name}"
 
 
+_FEW_NAMESPACES = 20
+"""Each takes a request for each kind."""
+
+
 class Replacement(msgspec.Struct, frozen=True):
     """A migration that evicts the pods which `selects` picks, given each pod and its Node."""
 
@@ -83,14 +87,22 @@ class Disruption(msgspec.Struct, kw_only=True):
 
     @property
     def concerns_pods(self) -> bool:
+        return self._concerns_any_namespace or bool(self.deleted or self.updated)
+
+    @property
+    def namespaces(self) -> set[str] | None:
+        """The only namespaces whose pods and PVCs are concerned, or None if there are not just a few."""
+        names = {ref.namespace for ref in (*self.deleted, *self.updated)}
+        return None if self._concerns_any_namespace or "" in names or len(names) > _FEW_NAMESPACES else names
+
+    @property
+    def _concerns_any_namespace(self) -> bool:
         return bool(
             self.removed
             or self.drained
             or self.rebooted
             or self.replacements
             or self.transferred
-            or self.deleted
-            or self.updated
             or self.changes_nodes
         )
 

@@ -9,6 +9,7 @@ from control_plane.api import meta, resources
 from control_plane.api.meta import Object
 from control_plane.client import rest
 from control_plane.lib.volume_copies import records
+from kubeforge import api_lists
 from kubeforge.effects.model import Ref
 from kubeforge.workloads import controllers, recovery, webhooks
 
@@ -27,7 +28,7 @@ _WHOLE = (
     *controllers.CONTROLLERS.values(),
 )
 _NAMES_ONLY = (resources.CONFIG_MAPS, resources.SECRETS)
-_PAGE_SIZE = 2000
+_WITHOUT_SPEC = (resources.STORAGE_CLASSES, resources.CONTROLLER_REVISIONS, *webhooks.CONFIGURATIONS)
 _START_TIME = datetime.timedelta(minutes=2)
 
 
@@ -68,21 +69,20 @@ def detach_volumes(cluster: Snapshot, nodes: Collection[str]) -> None:
             volume["metadata"]["labels"], volume["spec"]["nodeAffinity"] = {}, None
 
 
-async def read(api: rest.Client) -> Snapshot:
-    """Raises: rest.Unavailable, api_errors.StatusError."""
+async def read(api: rest.Client, namespaces: Collection[str] | None = None) -> Snapshot:
+    """Read the objects of some `namespaces` or of all, and those that have none.
+
+    Raises: rest.Unavailable, api_errors.StatusError.
+    """
     objects: dict[str, dict[Ref, Object]] = {}
     for resource in (*_WHOLE, *_NAMES_ONLY):
-        found = objects[resource.kind] = {}
-        is_name_only, token = resource in _NAMES_ONLY, ""
-        while True:
-            page = await api.list(
-                resource, limit=_PAGE_SIZE, continue_token=token, metadata_only=is_name_only
-            )
-            for item in page.items:
+        found, is_name_only = objects.setdefault(resource.kind, {}), resource in _NAMES_ONLY
+        decode = None if resource in _WITHOUT_SPEC else api_lists.without_managed_fields
+        for namespace in sorted(namespaces) if resource.namespaced and namespaces is not None else ("",):
+            items = api_lists.each(api, resource, namespace, metadata_only=is_name_only, decode_item=decode)
+            async for item in items:
                 item["metadata"].pop("managedFields", None)
                 ref = Ref(resource.kind, meta.namespace_of(item), meta.name_of(item))
                 found[ref] = {} if is_name_only else item
-            if not (token := page.continue_token):
-                break
     young_since = datetime.datetime.now(datetime.UTC) - _START_TIME
     return Snapshot(objects, await recovery.read_losses(api), meta.format_time(young_since))

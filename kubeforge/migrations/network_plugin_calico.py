@@ -11,8 +11,9 @@ from collections.abc import Mapping
 from control_plane.api import errors as api_errors
 from control_plane.api import meta, node_addresses
 from control_plane.api.meta import Object
-from control_plane.api.resources import NODES, PODS, GroupVersionResource
+from control_plane.api.resources import NODES, GroupVersionResource
 from control_plane.client import rest
+from kubeforge import api_lists
 from kubeforge.migrations import network_plugin_addons as addons
 from kubeforge.migrations import network_plugin_addresses as addresses
 from kubeforge.migrations import node_by_node
@@ -63,7 +64,7 @@ async def follow_plan(
     for block, node in plan.new_blocks.items():
         await _create(api, AFFINITIES, _block_affinity(block, node))
     await _write_spec(api, RESERVATIONS, RESERVATION, {"reservedCIDRs": list(plan.reserved)})
-    if pods := plan.misplaced_pods((await api.list(PODS)).items):
+    if pods := plan.misplaced_pods(await api_lists.pods(api)):
         node_by_node.warn_of_unmanaged_pods(reporter, pods, lambda _: True)
         request = eviction.Request(selects=lambda pod: bool(plan.misplaced_pods([pod])), downtime=downtime)
         await eviction.evict_pods(api, request, lambda message: reporter.step("", message))

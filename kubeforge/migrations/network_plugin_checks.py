@@ -15,10 +15,10 @@ from control_plane.api.resources import (
     PERSISTENT_VOLUME_CLAIMS,
     PERSISTENT_VOLUMES,
     POD_DISRUPTION_BUDGETS,
-    PODS,
     GroupVersionResource,
 )
 from control_plane.client import rest
+from kubeforge import api_lists
 from kubeforge.addons import cni_manifests, sources
 from kubeforge.config import network_plugins
 from kubeforge.consent import NO_CONSENT, Consent
@@ -72,7 +72,7 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
 
 
 async def read_cluster(api: rest.Client, old: str, new_addon: sources.Addon | None) -> Cluster:
-    nodes, pods = (await api.list(NODES)).items, (await api.list(PODS)).items
+    nodes, pods = (await api.list(NODES)).items, await api_lists.pods(api)
     old_objects = await addons.live_objects(api, old, "DaemonSet", "ConfigMap", addons.CRDS.kind)
     custom_objects = []
     for spec in (obj["spec"] for obj in old_objects if obj["kind"] == addons.CRDS.kind):

@@ -14,7 +14,8 @@ import msgspec
 
 from control_plane.api import meta
 from control_plane.api.meta import Object
-from control_plane.api.resources import NODES, PODS, GroupVersionResource
+from control_plane.api.resources import NODES, GroupVersionResource
+from kubeforge import api_lists
 from kubeforge.config import families, network_plugins
 from kubeforge.consent import NO_CONSENT, Consent
 from kubeforge.inventory import model, node_cidrs, upstream
@@ -207,7 +208,7 @@ class _Move:
         _open_calico_pools(run)
         self._change_nodes()
         # Calico's pods can be anywhere, and a pod that was starting had not reported its address.
-        pods = call(run.state, lambda api: api.list(PODS)).items
+        pods = call(run.state, api_lists.pods)
         node_by_node.warn_of_unmanaged_pods(run.reporter, pods, self._is_outdated)
         for pod in filter(controllers.is_static, pods):
             if controllers.is_running(pod) and self._is_outdated(pod):

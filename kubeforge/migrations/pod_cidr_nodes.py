@@ -8,7 +8,7 @@ them.
 
 import base64
 import json
-from collections.abc import AsyncIterator, Collection, Sequence
+from collections.abc import Collection, Sequence
 from http import HTTPStatus
 
 import msgspec
@@ -26,13 +26,12 @@ from control_plane.api.resources import (
     GroupVersionResource,
 )
 from control_plane.client import rest
-from kubeforge import errors
+from kubeforge import api_lists, errors
 from kubeforge.migrations import pod_cidr_ranges as ranges
 
 RECORD = "kubeforge-node-replacement"
 NAMESPACE = "kube-system"
 _ATTEMPTS = 8
-_PAGE_SIZE = 500
 _DOWN = (HTTPStatus.SERVICE_UNAVAILABLE, HTTPStatus.NOT_FOUND)
 _KEPT_METADATA = ("name", "labels", "annotations", "ownerReferences", "managedFields")
 
@@ -74,7 +73,11 @@ async def find_dependent_resources(api: rest.Client) -> set[GroupVersionResource
             for resource in await _discover(api, api_version):
                 if (key := (resource.group, resource.resource)) not in seen:
                     seen.add(key)
-                    if [obj async for obj in _list(api, resource) if _node_references(obj)]:
+                    if [
+                        obj
+                        async for obj in api_lists.each(api, resource, metadata_only=True)
+                        if _node_references(obj)
+                    ]:
                         found.add(resource)
         except api_errors.StatusError as error:
             # A metrics server that is down must not block the change. Any other gap could lose objects.
@@ -91,16 +94,6 @@ async def _discover(api: rest.Client, api_version: str) -> set[GroupVersionResou
         for entry in entries
         if {"list", "patch", "delete"} <= set(entry["verbs"]) and entry["name"] != "events"
     }
-
-
-async def _list(api: rest.Client, resource: GroupVersionResource) -> AsyncIterator[Object]:
-    token = ""
-    while True:
-        page = await api.list(resource, limit=_PAGE_SIZE, continue_token=token, metadata_only=True)
-        for obj in page.items:
-            yield obj
-        if not (token := page.continue_token):
-            return
 
 
 def _node_references(obj: Object, name: str = "") -> list[Object]:
@@ -155,7 +148,7 @@ async def recreate_with_ranges(
         dependents = [
             _Dependent(resource, meta.namespace_of(obj), meta.name_of(obj), reference)
             for resource in resources
-            async for obj in _list(api, resource)
+            async for obj in api_lists.each(api, resource, metadata_only=True)
             for reference in _node_references(obj, name)
             if reference["uid"] == meta.uid_of(node)
         ]

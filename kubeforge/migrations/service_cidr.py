@@ -11,9 +11,9 @@ import msgspec
 from control_plane.api import errors as api_errors
 from control_plane.api import meta
 from control_plane.api.meta import Object
-from control_plane.api.resources import PODS, SERVICE_CIDRS, SERVICES
+from control_plane.api.resources import SERVICE_CIDRS, SERVICES
 from control_plane.client import rest
-from kubeforge import api_session
+from kubeforge import api_lists, api_session
 from kubeforge.config import dns, families
 from kubeforge.consent import NO_CONSENT, Consent
 from kubeforge.inventory import model, upstream
@@ -227,7 +227,7 @@ def _needs_detour(inventory: model.Inventory) -> bool:
 
 
 async def _list_services_and_pods(api: rest.Client) -> tuple[list[Object], list[Object]]:
-    return (await api.list(SERVICES)).items, (await api.list(PODS)).items
+    return (await api.list(SERVICES)).items, await api_lists.pods(api)
 
 
 def _call[Result](
@@ -316,7 +316,7 @@ def _replace_pods(run: interface.Run) -> None:
         # These were created or scheduled after the change had started. An eviction would lose them.
         if names := [
             meta.key_of(pod)
-            for pod in (await api.list(PODS)).items
+            for pod in await api_lists.pods(api)
             if is_old(pod) and controllers.is_running(pod) and not controllers.is_probe(pod)
             if not meta.controller_of(pod) and not meta.is_deleting(pod)
         ]:

@@ -7,16 +7,16 @@ import base64
 import hashlib
 import json
 from collections import defaultdict
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import msgspec
 
 from control_plane.api import meta, scheme, url_paths
 from control_plane.api.resources import CONFIG_MAPS, SECRETS, GroupVersionResource
 from control_plane.client import rest
-from kubeforge import api_session
+from kubeforge import api_lists, api_session
 from kubeforge.inventory import model
 from kubeforge.rollout import api_clients_program, config_rollout
 from kubeforge.software import api_history
@@ -104,18 +104,6 @@ async def _discover(api: rest.Client, groups: Collection[str]) -> dict[Api, _Ser
     return served
 
 
-async def _list_all(
-    api: rest.Client, resource: GroupVersionResource, limit: int = _PAGE_SIZE, **options: Any
-) -> AsyncIterator[meta.Object]:
-    token = ""
-    while True:
-        page = await api.list(resource, limit=limit, continue_token=token, **options)
-        for obj in page.items:
-            yield obj
-        if not (token := page.continue_token):
-            return
-
-
 def _storage_hash(kind: Api) -> str:
     """Return what discovery reports for a kind that is stored in this version."""
     return base64.b64encode(hashlib.sha256(f"{kind.api_version}/{kind.kind}".encode()).digest()[:8]).decode()
@@ -133,7 +121,7 @@ async def find_objects(api: rest.Client, removed: Mapping[Api, int]) -> list[str
         resource, storage_hash = served[(remaining or versions)[0]]
         writers = {
             str(meta.key_of(obj)): api_history.written_versions(obj)
-            async for obj in _list_all(api, resource, metadata_only=True)
+            async for obj in api_lists.each(api, resource, metadata_only=True)
         }
         for kind in (kind for kind in removed if (kind.group, kind.kind) == group_kind):
             start = f"Kubernetes 1.{removed[kind]} removes {kind}"
@@ -165,8 +153,8 @@ async def find_helm_releases(api: rest.Client, removed: Mapping[Api, int]) -> li
     releases_by_api = defaultdict[Api, set[str]](set)
     unreadable_releases = set()
     for storage in (SECRETS, CONFIG_MAPS):
-        async for obj in _list_all(
-            api, storage, _HELM_PAGE_SIZE, label_selector="owner=helm,status=deployed"
+        async for obj in api_lists.each(
+            api, storage, limit=_HELM_PAGE_SIZE, label_selector="owner=helm,status=deployed"
         ):
             name = f"{meta.namespace_of(obj)}/{meta.labels_of(obj).get('name', meta.name_of(obj))}"
             text = (obj.get("data") or {}).get("release", "")
@@ -249,7 +237,7 @@ async def find_dropped_data(api: rest.Client, newer: int, older: int) -> list[st
         if kind in added or stored_as:
             names = [
                 str(meta.key_of(obj))
-                async for obj in _list_all(api, served[kind].resource, metadata_only=True)
+                async for obj in api_lists.each(api, served[kind].resource, metadata_only=True)
             ]
             if names:
                 findings.append(
@@ -258,7 +246,7 @@ async def find_dropped_data(api: rest.Client, newer: int, older: int) -> list[st
                 )
         elif api_history.has_newer_fields(kind, older):
             names_by_field = defaultdict[str, list[str]](list)
-            async for obj in _list_all(api, served[kind].resource):
+            async for obj in api_lists.each(api, served[kind].resource, limit=_PAGE_SIZE):
                 for field in api_history.newer_fields(obj, older):
                     names_by_field[field].append(str(meta.key_of(obj)))
             findings += [

@@ -17,7 +17,7 @@ from control_plane.api import meta, resources, url_paths
 from control_plane.api.meta import Object
 from control_plane.client import rest
 from control_plane.lib.tls import certificates
-from kubeforge import errors, fan_out, waiting
+from kubeforge import api_lists, errors, fan_out, waiting
 from kubeforge.inventory import model
 from kubeforge.preflight import inspection, kubelet_certificates
 from kubeforge.remote_state import machines
@@ -90,13 +90,7 @@ async def _rewrite_resource(
     api: rest.Client, resource: resources.GroupVersionResource, rejected: list[str] | None = None
 ) -> int:
     # Names only: Helm's release Secrets can add up to hundreds of megabytes.
-    objects: list[Object] = []
-    token = ""
-    while True:
-        page = await api.list(resource, limit=100, continue_token=token, metadata_only=True)
-        objects += page.items
-        if not (token := page.continue_token):
-            break
+    objects = [obj async for obj in api_lists.each(api, resource, metadata_only=True)]
     for obj in objects:
         try:
             await _update_with_retry(api, resource, obj, lambda current_obj: current_obj)

@@ -10,11 +10,10 @@ import msgspec
 from control_plane.api import meta, resources
 from control_plane.api.meta import Object
 from control_plane.client import rest
+from kubeforge import api_lists
 from kubeforge.effects import requirements
 
-_PAGE_SIZE = 1000
 _PARALLEL_READS = 8
-_UNFINISHED = "status.phase!=Succeeded,status.phase!=Failed"
 _REFUSAL_REASONS = ("FailedCreate", "ReplicaSetCreateError", "BackoffLimitExceeded", "DeadlineExceeded")
 _CREATORS = {
     resource.kind: resource
@@ -51,15 +50,10 @@ async def read(api: rest.Client, nodes: Sequence[Object]) -> Objects:
     """Raises: rest.Unavailable, api_errors.StatusError."""
     # No field selector finds a running pod that has crashed, so each page is sifted as it arrives.
     ready_nodes = {meta.name_of(node) for node in nodes if meta.is_condition_true(node, "Ready")}
-    pods: list[Object] = []
-    token = ""
-    while True:
-        page = await api.list(
-            resources.PODS, field_selector=_UNFINISHED, limit=_PAGE_SIZE, continue_token=token
-        )
-        pods += (pod for pod in page.items if not _is_healthy(pod, ready_nodes))
-        if not (token := page.continue_token):
-            return await read_related(api, nodes, pods)
+    pods = await api_lists.pods(
+        api, where=lambda pod: not _is_healthy(pod, ready_nodes), field_selector=api_lists.UNFINISHED
+    )
+    return await read_related(api, nodes, pods)
 
 
 def container_statuses(pod: Object) -> list[Object]:

@@ -17,7 +17,7 @@ from control_plane.api import errors as api_errors
 from control_plane.api import resources, yaml_merges
 from control_plane.api.meta import Object
 from control_plane.client import rest
-from kubeforge import api_session
+from kubeforge import api_lists, api_session
 from kubeforge.inventory import model
 from kubeforge.pki import encryption
 from kubeforge.remote_state import machines
@@ -143,8 +143,10 @@ def collect_cluster_files(state: states.ClusterState) -> list[File]:
         files.append(("cluster/readyz.txt", checks))
         nodes = (await api.list(resources.NODES)).items
         files.append(("cluster/nodes.yaml", _dump_fields(nodes, ("spec", "status"))))
-        pods = (await api.list(resources.PODS, field_selector="status.phase!=Succeeded")).items
-        not_ready = [_without_termination_messages(pod) for pod in pods if not _is_pod_ready(pod)]
+        pods = await api_lists.pods(
+            api, where=lambda pod: not _is_pod_ready(pod), field_selector="status.phase!=Succeeded"
+        )
+        not_ready = [_without_termination_messages(pod) for pod in pods]
         files.append(("cluster/pods-not-ready.yaml", _dump_fields(not_ready, ("status",))))
         events = (await api.list(resources.EVENTS, field_selector="type=Warning")).items
         fields = ("involvedObject", "reason", "message", "count", "lastTimestamp")

@@ -1,5 +1,6 @@
 """What the API and the nodes say about the volumes, before a move or a restore is decided."""
 
+import functools
 from collections.abc import Collection, Iterable, Iterator
 
 import msgspec
@@ -8,11 +9,11 @@ from control_plane.api import meta, resources
 from control_plane.api.meta import Object
 from control_plane.client import rest
 from control_plane.lib.volume_copies import messages, records
-from kubeforge import api_session, errors, fan_out
+from kubeforge import api_lists, api_session, errors, fan_out
 from kubeforge.volumes import agents as agent_calls
 
 
-class Observed(msgspec.Struct, frozen=True, kw_only=True):
+class Observed(msgspec.Struct, frozen=True, dict=True, kw_only=True):
     """`pods` are those that have not finished. `disks` has the nodes that can be reached.
 
     `failures` says why others that can be reached cannot work on volumes. The `leaving` nodes are no
@@ -55,7 +56,16 @@ class Observed(msgspec.Struct, frozen=True, kw_only=True):
     def users(self, volumes: Iterable[str]) -> list[Object]:
         """Return the pods that use any of the volumes."""
         claims = {str(meta.key_of(pvc)) for volume in volumes if (pvc := self.pvc_of(volume))}
-        return [pod for pod in self.pods if claims.intersection(claims_of(pod))]
+        positions = {position for claim in claims for position in self._users_by_claim.get(claim, ())}
+        return [self.pods[position] for position in sorted(positions)]
+
+    @functools.cached_property
+    def _users_by_claim(self) -> dict[str, list[int]]:
+        positions: dict[str, list[int]] = {}
+        for position, pod in enumerate(self.pods):
+            for claim in claims_of(pod):
+                positions.setdefault(claim, []).append(position)
+        return positions
 
     def groups(self, volumes: Iterable[str]) -> list[list[str]]:
         """Group the volumes with all others that have to be on the same node, because they share a pod."""
@@ -115,8 +125,7 @@ def claims_of(pod: Object) -> Iterator[str]:
 
 
 async def list_pods(api: rest.Client, namespace: str = "") -> list[Object]:
-    selector = "status.phase!=Succeeded,status.phase!=Failed"
-    return (await api.list(resources.PODS, namespace, field_selector=selector)).items
+    return await api_lists.pods(api, namespace, field_selector=api_lists.UNFINISHED)
 
 
 def observe(agents: agent_calls.Agents) -> Observed:

@@ -3,6 +3,8 @@
 The eviction loop and the prediction of effects both decide by these rules.
 """
 
+import collections
+import itertools
 from collections.abc import Callable, Iterable, Sequence
 
 import msgspec
@@ -11,6 +13,7 @@ from control_plane.api import meta, resources, selectors, tolerations
 from control_plane.api.meta import Object
 
 type Selector = Callable[[Object], bool]
+type Label = tuple[str, str]
 CONTROLLERS = {
     ("apps/v1", "Deployment"): resources.DEPLOYMENTS,
     ("apps/v1", "ReplicaSet"): resources.REPLICA_SETS,
@@ -97,9 +100,45 @@ def is_probe(pod: Object) -> bool:
     return meta.namespace_of(pod).startswith(_PROBE_NAMESPACES)
 
 
-def is_covered_by(pod: Object, pdb: Object) -> bool:
-    selector = selectors.from_pdb_selector((pdb.get("spec") or {}).get("selector"))
-    return meta.namespace_of(pod) == meta.namespace_of(pdb) and selector.matches(meta.labels_of(pod))
+def selector_of_pdb(pdb: Object) -> selectors.LabelSelector:
+    return selectors.from_pdb_selector((pdb.get("spec") or {}).get("selector"))
+
+
+class PdbIndex:
+    """Finds the PodDisruptionBudgets of a pod, without trying each one of its namespace."""
+
+    def __init__(self, pdbs: Iterable[Object]) -> None:
+        selected = [(pdb, selector_of_pdb(pdb)) for pdb in pdbs]
+        labels = [_required_labels(selector) for _, selector in selected]
+        counts = collections.Counter(itertools.chain(*labels))
+        self._by_label: dict[tuple[str, Label | None], list[tuple[Object, selectors.LabelSelector]]] = {}
+        for (pdb, selector), required in zip(selected, labels, strict=True):
+            rarest = min(required, key=counts.__getitem__, default=None)
+            self._by_label.setdefault((meta.namespace_of(pdb), rarest), []).append((pdb, selector))
+
+    def covering(self, pod: Object) -> list[Object]:
+        namespace, labels = meta.namespace_of(pod), meta.labels_of(pod)
+        return [
+            pdb
+            for label in (None, *labels.items())
+            for pdb, selector in self._by_label.get((namespace, label), ())
+            if selector.matches(labels)
+        ]
+
+
+def _required_labels(selector: selectors.LabelSelector) -> list[Label]:
+    return [
+        (term.key, term.values[0])
+        for term in selector.requirements
+        if term.operator in ("=", "In") and len(term.values) == 1
+    ]
+
+
+def common_labels(controller: Object) -> dict[str, str]:
+    """Return labels that each pod of a controller has, unless it is a ReplicationController."""
+    selector = controller["spec"].get("selector") or {}
+    labels = selector.get("matchLabels")
+    return labels if isinstance(labels, dict) else {}
 
 
 def is_below_partition(pod: Object, controller: Object) -> bool:

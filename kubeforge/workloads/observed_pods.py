@@ -1,13 +1,18 @@
 """Reads the pods that the eviction loop decides about, with their controllers. It changes nothing."""
 
-from collections.abc import Collection
+import collections
+import itertools
+from collections.abc import Collection, Mapping, Sequence
 
 from control_plane.api import errors as api_errors
 from control_plane.api import meta, resources, url_paths
 from control_plane.api.meta import Object
 from control_plane.client import rest
+from kubeforge import api_lists
 from kubeforge.workloads import controllers
 from kubeforge.workloads.controllers import Replicas, Workload
+
+_VALUES_IN_SELECTOR = 100
 
 
 class Observer:
@@ -19,8 +24,8 @@ class Observer:
     def __init__(self, api: rest.Client, nodes: Collection[str]) -> None:
         self._api, self._nodes = api, nodes
         self._roots: dict[Workload, Workload] = {}
-        self._pods: list[Object] = []
-        self._pdbs: dict[str, list[Object]] = {}
+        self._labels: dict[Workload, dict[str, str]] = {}
+        self._pdbs: dict[str, controllers.PdbIndex] = {}
         self._first_uids: set[str] | None = None
         self._selected_uids: set[str] = set()
         self._unreachable: set[str] = set()
@@ -37,31 +42,65 @@ class Observer:
         self._pdbs = {}
         if self._nodes:
             await self._observe_nodes()
-            namespaces = {workload.namespace for workload in others}
+            here: dict[Workload, list[Object]] = {workload: [] for workload in others}
             for name in self._nodes:
-                here = (await self._api.list(resources.PODS, field_selector=f"spec.nodeName={name}")).items
-                namespaces.update(map(meta.namespace_of, filter(is_selected, here)))
+                on_node = await api_lists.pods(self._api, field_selector=f"spec.nodeName={name}")
+                for pod in filter(is_selected, on_node):
+                    here.setdefault(await self.root_of(controllers.workload_of(pod)), []).append(pod)
+            pods = await self._pods_of(here)
         else:
-            namespaces = {""}
-        self._pods = [
-            pod
-            for namespace in sorted(namespaces)
-            for pod in (await self._api.list(resources.PODS, namespace)).items
-            if not controllers.is_finished(pod) and not controllers.is_static(pod)
-        ]
+            pods = await self._unfinished_pods()
         if self._first_uids is None:
-            self._first_uids = set(map(meta.uid_of, self._pods))
-        self._selected_uids = set(map(meta.uid_of, filter(is_selected, self._pods)))
+            self._first_uids = set(map(meta.uid_of, pods))
+        self._selected_uids = set(map(meta.uid_of, filter(is_selected, pods)))
         by_workload: dict[Workload, list[Object]] = {workload: [] for workload in others}
-        for pod in self._pods:
+        for pod in pods:
             # Until the node controller gets to them, the pods of an unreachable node still look ready.
             observed = pod | {"status": {}} if self.is_lost(pod) else pod
             by_workload.setdefault(await self.root_of(controllers.workload_of(pod)), []).append(observed)
         return [
-            Replicas(workload, await self._controller(workload), pods)
-            for workload, pods in sorted(by_workload.items())
-            if workload in others or any(map(self.is_selected, pods))
+            Replicas(workload, await self._controller(workload), own)
+            for workload, own in sorted(by_workload.items())
+            if workload in others or any(map(self.is_selected, own))
         ]
+
+    async def _unfinished_pods(self, namespace: str = "", **selectors: str) -> list[Object]:
+        pods = await api_lists.pods(self._api, namespace, where=None, **selectors)
+        return [pod for pod in pods if not controllers.is_finished(pod) and not controllers.is_static(pod)]
+
+    async def _pods_of(self, workloads: Mapping[Workload, Sequence[Object]]) -> list[Object]:
+        """Return all pods of some workloads, given those that are known. Each has its pods from one list."""
+        labels = {
+            workload: await self._common_labels(workload, known) for workload, known in workloads.items()
+        }
+        whole = {workload.namespace for workload in workloads if not labels[workload]}
+        pods = [pod for namespace in sorted(whole) for pod in await self._unfinished_pods(namespace)]
+        # A label that few of these workloads have is probably on few other pods.
+        counts = collections.Counter(label for own in labels.values() for label in own.items())
+        by_key: dict[tuple[str, str], dict[Workload, str]] = {}
+        for workload, own in labels.items():
+            if workload.namespace not in whole:
+                key, value = min(own.items(), key=counts.__getitem__)
+                by_key.setdefault((workload.namespace, key), {})[workload] = value
+        for (namespace, key), values in sorted(by_key.items()):
+            for batch in map(set, itertools.batched(values, _VALUES_IN_SELECTOR, strict=False)):
+                selector = f"{key} in ({','.join(sorted({values[workload] for workload in batch}))})"
+                for pod in await self._unfinished_pods(namespace, label_selector=selector):
+                    if await self.root_of(controllers.workload_of(pod)) in batch:
+                        pods.append(pod)
+        return pods
+
+    async def _common_labels(self, workload: Workload, known: Sequence[Object]) -> dict[str, str]:
+        """Return the labels by which a workload's pods can be listed, if there are any."""
+        if workload not in self._labels:
+            controller = await self._controller(workload)
+            self._labels[workload] = controllers.common_labels(controller) if controller else {}
+        return {
+            key: value
+            for key, value in self._labels[workload].items()
+            # A pod whose labels were edited keeps its owner for a moment.
+            if value and all(meta.labels_of(pod).get(key) == value for pod in known)
+        }
 
     async def _observe_nodes(self) -> None:
         self._unreachable, self.lacks_other_nodes = set(), True
@@ -95,10 +134,11 @@ class Observer:
 
     async def dependent_pdb(self, pod: Object) -> str:
         """Return the name of a PDB of this pod that the pods on the other nodes do not satisfy, if any."""
-        elsewhere = [other for other in self._pods if other["spec"].get("nodeName") not in self._nodes]
         for pdb in await self._pdbs_of(pod):
+            selector = controllers.selector_of_pdb(pdb)
             healthy = sum(
-                controllers.is_ready(other) and controllers.is_covered_by(other, pdb) for other in elsewhere
+                controllers.is_ready(other) and other["spec"].get("nodeName") not in self._nodes
+                for other in await self._unfinished_pods(meta.namespace_of(pod), label_selector=str(selector))
             )
             if healthy < pdb.get("status", {}).get("desiredHealthy", 0):
                 return meta.name_of(pdb)
@@ -126,8 +166,9 @@ class Observer:
 
     async def _pdbs_of(self, pod: Object) -> list[Object]:
         if (namespace := meta.namespace_of(pod)) not in self._pdbs:
-            self._pdbs[namespace] = (await self._api.list(resources.POD_DISRUPTION_BUDGETS, namespace)).items
-        return [pdb for pdb in self._pdbs[namespace] if controllers.is_covered_by(pod, pdb)]
+            pdbs = await self._api.list(resources.POD_DISRUPTION_BUDGETS, namespace)
+            self._pdbs[namespace] = controllers.PdbIndex(pdbs.items)
+        return self._pdbs[namespace].covering(pod)
 
     async def _controller(self, workload: Workload) -> Object | None:
         if workload.resource is None:

@@ -6,6 +6,7 @@ import json
 
 from control_plane.api import resources
 from control_plane.client import config, rest
+from kubeforge import api_lists
 from kubeforge.dashboard import cluster
 from kubeforge.dev import launch
 from kubeforge.status import cluster_objects, diagnosis, pending_pods
@@ -38,7 +39,7 @@ async def create_workloads(api: rest.Client) -> None:
 
 async def test_status_and_the_dashboard_name_the_same_causes(monkeypatch) -> None:
     monkeypatch.setattr(pending_pods, "GRACE_PERIOD", datetime.timedelta())
-    monkeypatch.setattr(cluster_objects, "_PAGE_SIZE", 2)
+    monkeypatch.setattr(api_lists, "PAGE_SIZE", 2)
     monkeypatch.setattr(cluster, "SAMPLE_SECONDS", 1.0)
     monkeypatch.setattr(cluster, "HEALTH_POLL_SECONDS", 1.0)
     with await asyncio.to_thread(launch.start, launch.Options(nodes=1)) as running:

@@ -326,9 +326,9 @@ def test_only_pod_of_a_webhook_cannot_admit_its_own_replacement(site: Site) -> N
     ]
     read = snapshot.read
 
-    async def read_with_webhooks(api):
+    async def read_with_webhooks(api, namespaces):
         """Simulated pods serve no webhook, so the API server must not call these."""
-        cluster, kind = await read(api), "MutatingWebhookConfiguration"
+        cluster, kind = await read(api, namespaces), "MutatingWebhookConfiguration"
         cluster.objects[kind] = {Ref(kind, "", "policy"): {"webhooks": webhooks}}
         return cluster
 
@@ -451,8 +451,8 @@ def test_extreme_or_damaged_objects_do_not_hide_the_harm_to_other_workloads(site
     site.wait_for_ready(1)
     read = snapshot.read
 
-    async def read_extreme(api):
-        cluster = await read(api)
+    async def read_extreme(api, namespaces):
+        cluster = await read(api, namespaces)
         (victim,) = (pod for pod in cluster.all("Pod") if meta.namespace_of(pod) == site.namespace)
         for name, cpu in (("huge", "1e30"), ("damaged", "many")):
             container = {"name": "a", "resources": {"requests": {"cpu": cpu}}}
@@ -483,7 +483,9 @@ def test_check_that_fails_while_the_api_responds_stops_the_command(
     if failing_part == "filters":
         monkeypatch.setattr(scheduler_filters, "TIMEOUT_SECONDS", 0.0)
     else:
-        monkeypatch.setattr(snapshot, "read", lambda api: api.list(resources.PODS, continue_token="damaged"))
+        monkeypatch.setattr(
+            snapshot, "read", lambda api, _: api.list(resources.PODS, continue_token="damaged")
+        )
     effects, warnings = site.effects(removed={FIRST: "it is removed"}), []
     with pytest.raises(guard.WorkloadsAtRisk, match=r"is not known|were not checked"):
         guard.enforce(effects, warnings.append, allows_downtime=False, command="kubeforge up")
@@ -507,8 +509,8 @@ def test_tenant_text_is_escaped_and_a_malformed_object_is_skipped(site: Site, mo
     site.wait_for_ready(2)
     read = snapshot.read
 
-    async def read_damaged(api):
-        cluster = await read(api)
+    async def read_damaged(api, namespaces):
+        cluster = await read(api, namespaces)
         for replica_set in cluster.all("ReplicaSet"):
             replica_set["spec"]["template"] = None
         return cluster

@@ -48,6 +48,13 @@ def observed(claims: list[str], pods: list[Any], **disks: messages.Reply) -> obs
 LARGE, SMALL = messages.Reply(free_bytes=9 << 20), messages.Reply(free_bytes=5 << 20)
 
 
+def test_grouping_volumes_does_not_read_each_pod_for_each_volume(monkeypatch) -> None:
+    names, read, claims_of = [f"data-{number}" for number in range(30)], [], observation.claims_of
+    monkeypatch.setattr(observation, "claims_of", lambda pod: read.append(pod) or claims_of(pod))
+    cluster = observed(names, [pod(name, "w1", name) for name in names])
+    assert len(cluster.groups(cluster.local_volumes())) == 30 and len(read) == 60
+
+
 def test_lost_volumes_of_one_pod_go_together_to_a_node_where_it_may_run() -> None:
     term = {"labelSelector": {"matchLabels": {"app": "db"}}, "topologyKey": node_storage.NODE_LABEL}
     affinity = {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}}
