@@ -47,7 +47,8 @@ def test_benchmark_of_commands_accounts_for_every_command(monkeypatch):
         for subcommand in getattr(command, "commands", [""])
         if not command.hidden
     }
-    assert {row.command for row in table.ROWS.values()} ^ table.NOT_TIMED.keys() == commands
+    not_timed = {name for name in table.NOT_TIMED if "--" not in name}
+    assert {row.command for row in table.ROWS.values()} ^ not_timed == commands
 
 
 def test_benchmark_prints_the_mean_of_the_api_servers_rows(tmp_path):
