@@ -49,8 +49,15 @@ class _BriefMetadata(TypedDict, total=False):
     deletionTimestamp: Any
 
 
+class _BriefVolume(TypedDict, total=False):
+    name: Any
+    persistentVolumeClaim: Any
+    ephemeral: Any
+
+
 class _BriefSpec(TypedDict, total=False):
     nodeName: Any
+    volumes: list[_BriefVolume] | None
 
 
 class _BriefCondition(TypedDict, total=False):
@@ -70,7 +77,7 @@ class _BriefStatus(TypedDict, total=False):
 
 
 class BriefPod(TypedDict, total=False):
-    """The fields that say where a pod is, and whether it is well."""
+    """The fields that say where a pod is, which PVCs it uses, and whether it is well."""
 
     metadata: _BriefMetadata
     spec: _BriefSpec

@@ -71,7 +71,6 @@ ROWS = {
     "volumes-resume": Row("volumes resume"),
     "volumes-take-over": Row("volumes take-over", "--yes"),
     "volumes-forget": Row("volumes forget", "shop/rows --yes", ("volumes-backup",)),
-    "restore-dry-run": Row("restore", f"{_BACKUP} --dry-run", ("backup",)),
     "reboot": Row("reboot", "w1 --yes"),
     "rotate-encryption": Row("rotate", "encryption --yes"),
     "up-kubelet-flag": Row("up", "--yes", preparation=_change_kubelet_flag),

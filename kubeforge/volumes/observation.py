@@ -124,10 +124,6 @@ def claims_of(pod: Object) -> Iterator[str]:
             yield f"{meta.namespace_of(pod)}/{source['claimName']}"
 
 
-async def list_pods(api: rest.Client, namespace: str = "") -> list[Object]:
-    return await api_lists.pods(api, namespace, field_selector=api_lists.UNFINISHED)
-
-
 def observe(agents: agent_calls.Agents) -> Observed:
     """Raises: errors.KubeforgeError."""
 
@@ -139,7 +135,7 @@ def observe(agents: agent_calls.Agents) -> Observed:
         return Observed(
             pvs=await by_key(resources.PERSISTENT_VOLUMES),
             pvcs=await by_key(resources.PERSISTENT_VOLUME_CLAIMS),
-            pods=await list_pods(api),
+            pods=await api_lists.pods(api, field_selector=api_lists.UNFINISHED),
             nodes=await by_key(resources.NODES),
             namespaces={name: dict(meta.labels_of(item)) for name, item in namespaces.items()},
         )

@@ -18,7 +18,7 @@ from control_plane.api.resources import (
 )
 from control_plane.client import rest
 from control_plane.lib.volume_copies import records
-from kubeforge import api_session, waiting
+from kubeforge import api_lists, api_session, waiting
 from kubeforge.volumes import observation
 
 POPULATOR_KIND = "VolumeCopy"
@@ -177,8 +177,15 @@ async def replace_pv(api: rest.Client, pv: Object, node: str) -> None:
 async def users(api: rest.Client, pvs: Sequence[Object]) -> list[Object]:
     claims = {str(meta.key_of(pvc)) for pv in pvs if (pvc := await pvc_of(api, pv))}
     namespaces = sorted({claim.partition("/")[0] for claim in claims})
-    pods = [pod for namespace in namespaces for pod in await observation.list_pods(api, namespace)]
-    return [pod for pod in pods if claims.intersection(observation.claims_of(pod))]
+
+    def is_user(pod: Object) -> bool:
+        return not claims.isdisjoint(observation.claims_of(pod))
+
+    return [
+        pod
+        for namespace in namespaces
+        for pod in await api_lists.pods(api, namespace, where=is_user, field_selector=api_lists.UNFINISHED)
+    ]
 
 
 async def delete_stranded_pods(

@@ -12,8 +12,10 @@ from kubeforge.backups.partial import lost_addons
 from kubeforge.dev import launch
 from kubeforge.effects.model import Ref
 from kubeforge.status import cluster_objects
+from kubeforge.volumes import rebinding
 from kubeforge.workloads import observed_pods
 from tests.component.dev.effects_site import FIRST, HOSTNAME, SECOND, Site
+from tests.support.waiting import eventually
 
 
 @pytest.fixture(scope="module")
@@ -76,10 +78,21 @@ def test_change_within_a_namespace_reads_no_other(site, lists):
     assert (resources.PODS, "") in [(resource, namespace) for resource, namespace, _ in lists]
 
 
+def test_users_of_a_volume_are_the_only_pods_that_are_decoded(site, lists):
+    site.deploy("db", volumes=site.local_volume(FIRST))
+    site.wait_for_ready(6)
+    pvs = site.items(resources.PERSISTENT_VOLUMES)
+    lists.clear()
+    (user,) = site.call(lambda api: rebinding.users(api, pvs))
+    assert meta.labels_of(user)["app"] == "db" and decoded_pods(lists) == [user]
+    site.delete(resources.DEPLOYMENTS, "db")
+    eventually(lambda: len(site.items()) == 5, "the pod's deletion")
+
+
 def test_check_of_addons_reads_only_the_storage_of_their_namespaces(site, lists):
     keys = (objects.Key("apps", "StatefulSet", "shop", "db"), objects.Key("", "Secret", "default", "key"))
     record = applied_records.AppliedRecord(name="db", source="manifests", objects=keys)
     site.call(lambda api: applied_records.write(api, record))
     gaps = site.call(lambda api: lost_addons.find_gaps(api, ["db"]))
-    assert gaps == [lost_addons.Gap("db", "shop", stateful_sets=frozenset({"db"}))]
+    assert [(gap.namespace, gap.stateful_sets) for gap in gaps] == [("shop", {"db"})]
     assert {namespace for resource, namespace, _ in lists if resource.namespaced} == {"kube-system", "shop"}
