@@ -11,6 +11,7 @@ from control_plane.node.kubelet.volumes import safe_open
 
 _COMPARED_ATTRIBUTES: Final = ("user.", "system.posix_acl_", "security.capability")
 """SELinux labels belong to the node."""
+_READ_BYTES: Final = 64 << 10
 
 
 def used_bytes(path: str) -> int:
@@ -89,9 +90,17 @@ def _entry_hash(relative_path: str, name: str, parent: int | None) -> bytes:
         if stat.S_ISLNK(mode):
             facts.append(os.readlink("", dir_fd=handle))
         if stat.S_ISREG(mode):
-            with open(file, "rb", buffering=0) as stream:
-                facts.append(hashlib.file_digest(stream, "sha256").digest())
+            facts.append(_content_hash(file))
         if stat.S_ISREG(mode) or stat.S_ISDIR(mode):
             names = sorted(key for key in os.listxattr(file) if key.startswith(_COMPARED_ATTRIBUTES))
             facts += [(key, os.getxattr(file, key)) for key in names]
     return hashlib.sha256(ascii(facts).encode()).digest()
+
+
+def _content_hash(file: str) -> bytes:
+    """``hashlib.file_digest`` clears a large buffer each time, which is slow for small files."""
+    hasher = hashlib.sha256()
+    with open(file, "rb", buffering=0) as stream:
+        while chunk := stream.read(_READ_BYTES):
+            hasher.update(chunk)
+    return hasher.digest()
