@@ -31,6 +31,12 @@ _SERVED_BETA_TYPES: Final = tuple(
 
 
 def main() -> None:
+    for path, text in render().items():
+        path.write_bytes(gzip.compress(text.encode(), compresslevel=9, mtime=0))
+
+
+def render() -> dict[Path, str]:
+    """Returns the text of each file, before compression."""
     source = resources.files("kubernetes_validate") / "kubernetes-json-schema" / f"{VERSION}-local"
     all_definitions: dict[str, Any] = json.loads((source / "_definitions.json").read_text())["$defs"]
     reachable_names = _reachable_definitions(all_definitions)
@@ -38,13 +44,12 @@ def main() -> None:
         name: _without_kind_enums(_strip_schema(all_definitions[name])) for name in sorted(reachable_names)
     }
     text = _to_json(schemas_by_name, sort_keys=True)
-    _write_gzipped(DATA / "definitions.json.gz", text)
     enums = json.loads(gzip.decompress((DATA / "enums.json.gz").read_bytes()))
     lines = (
         f"{name}\n{_to_json(_publish_schema(name, bare, all_definitions[name], enums.get(name, {})))}"
         for name, bare in json.loads(text).items()
     )
-    _write_gzipped(DATA / "published.txt.gz", "\n".join(lines))
+    return {DATA / "definitions.json.gz": text, DATA / "published.txt.gz": "\n".join(lines)}
 
 
 def _reachable_definitions(all_definitions: dict[str, Any]) -> set[str]:
@@ -137,10 +142,6 @@ def _with_enum(field: dict[str, Any], values: list[str] | None) -> dict[str, Any
 
 def _to_json(content: Any, *, sort_keys: bool = False) -> str:
     return json.dumps(content, separators=(",", ":"), ensure_ascii=False, sort_keys=sort_keys)
-
-
-def _write_gzipped(path: Path, text: str) -> None:
-    path.write_bytes(gzip.compress(text.encode(), compresslevel=9, mtime=0))
 
 
 if __name__ == "__main__":

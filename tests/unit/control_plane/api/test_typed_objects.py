@@ -1,5 +1,6 @@
 """The generated TypedDicts."""
 
+import gzip
 import shutil
 import subprocess
 import sys
@@ -8,11 +9,20 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from control_plane.api import generate_types, v1
+from control_plane.api import generate, generate_types, v1
 
 
 def test_generated_type_stub_is_up_to_date():
     assert generate_types.STUB.read_text() == generate_types.render()
+
+
+def test_definitions_and_published_schemas_are_current():
+    stale = [
+        path.name
+        for path, text in generate.render().items()
+        if gzip.decompress(path.read_bytes()).decode() != text
+    ]
+    assert not stale, "run python -m control_plane.api.generate"
 
 
 def test_generating_types_rejects_different_definitions_with_one_name(monkeypatch):
