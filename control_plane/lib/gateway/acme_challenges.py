@@ -35,9 +35,13 @@ def _is_challenge_path(rule: Object, path: Object) -> bool:
     return _is_challenge(rule.get("host") or "*", path.get("path") or "", service)
 
 
-def is_challenge_rule(rule: Object) -> bool:
-    """Whether a rule of an Ingress exists only for challenges."""
+def _has_only_challenges(rule: Object) -> bool:
     return bool(_paths(rule)) and all(_is_challenge_path(rule, path) for path in _paths(rule))
+
+
+def is_challenge_rule(ingress: Object, rule: Object) -> bool:
+    """Whether a rule can serve nothing but challenges. A default backend may serve its host's other paths."""
+    return _has_only_challenges(rule) and not ingress["spec"].get("defaultBackend")
 
 
 def challenge_paths(ingress: Object) -> Iterator[tuple[str, Object]]:
@@ -48,14 +52,15 @@ def challenge_paths(ingress: Object) -> Iterator[tuple[str, Object]]:
 
 def without_challenges(ingress: Object) -> Object | None:
     """Returns the rest of an Ingress that has challenges, if that serves anything."""
+    spec = ingress["spec"]
+    remaining = [rule for rule in spec["rules"] if not _has_only_challenges(rule)]
+    if not remaining and spec.get("defaultBackend"):
+        remaining = spec["rules"]  # Without any rule, the default backend would serve all unknown hosts.
     rules = [
         {**rule, "http": {"paths": [path for path in _paths(rule) if not _is_challenge_path(rule, path)]}}
-        for rule in ingress["spec"]["rules"]
-        if not is_challenge_rule(rule)
+        for rule in remaining
     ]
-    if rules or ingress["spec"].get("defaultBackend"):
-        return {**ingress, "spec": {**ingress["spec"], "rules": rules}}
-    return None
+    return {**ingress, "spec": {**spec, "rules": rules}} if rules else None
 
 
 def is_challenge_route(route: Object) -> bool:

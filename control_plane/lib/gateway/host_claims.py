@@ -100,11 +100,9 @@ def _ingress_claims(ingresses: Iterable[Object]) -> Iterator[_Source]:
 
 
 def _rule_claims(ingress: Object) -> Iterator[Claim]:
-    namespace = namespace_of(ingress)
     for rule in (ingress.get("spec") or {}).get("rules") or ():
         if rule.get("host"):
-            is_challenge = acme_challenges.is_challenge_rule(rule)
-            yield Claim(HostUse(namespace, str(rule["host"])), is_challenge=is_challenge)
+            yield Claim(ingress_selection.host_use(ingress, rule))
 
 
 def _alias_claims(ingress: Object) -> Iterator[Claim]:
@@ -112,7 +110,9 @@ def _alias_claims(ingress: Object) -> Iterator[Claim]:
     opts, _ = options.parse(
         {key: annotations[key] for key in _ALIAS_ANNOTATIONS if key in annotations}, namespace
     )
-    names = (claim.use.host for claim in _rule_claims(ingress) if opts.www_redirect)
+    names = (
+        claim.use.host for claim in _rule_claims(ingress) if opts.www_redirect and not claim.use.is_challenge
+    )
     for name in (*opts.aliases, *(hosts.www_counterpart(name) for name in names if "*" not in name)):
         yield Claim(HostUse(namespace, name))
 
@@ -176,7 +176,8 @@ def _route_claims(
             names, delegations = known[owner, namespace]
             for host in (str(name).lower() for name in route["spec"].get("hostnames") or ()):
                 if hosts.most_specific_pattern(names, host):
-                    yield Claim(HostUse(namespace, host, owner), parent.address, delegations, is_challenge)
+                    use = HostUse(namespace, host, owner, is_challenge=is_challenge)
+                    yield Claim(use, parent.address, delegations)
 
     for resource in kinds.ROUTES:
         yield from (_Source(claims_of(route), route) for route in objects.get(resource, ()))

@@ -30,6 +30,8 @@ class HostUse(NamedTuple):
     host: str
     parent: Owner | None = None
     is_listener: bool = False
+    #: Whether it is only for an ACME challenge, which gives no ownership.
+    is_challenge: bool = False
 
 
 class Claim(NamedTuple):
@@ -39,8 +41,6 @@ class Claim(NamedTuple):
     address: str = ""
     #: The hostnames of the listeners that are open to the claimant, each with its namespace.
     delegations: frozenset[tuple[str, str]] = frozenset()
-    #: Whether it is only for an ACME challenge, which gives no ownership.
-    is_challenge: bool = False
 
 
 @dataclasses.dataclass(frozen=True)
@@ -121,8 +121,8 @@ def decide(
         claim for claim in _challenges_last(claims) if not hosts.is_listed(claim.use.host, shared_hosts)
     )
     addresses = {address: _Address(assigned) for address in {"", *(claim.address for claim in claims)}}
-    challenges = [claim for claim in claims if claim.is_challenge]
-    claims = [claim for claim in claims if not claim.is_challenge]
+    challenges = [claim for claim in claims if claim.use.is_challenge]
+    claims = [claim for claim in claims if not claim.use.is_challenge]
     for claim in claims:
         addresses[claim.address].expect(claim)
     for item in addresses.values():
@@ -150,10 +150,10 @@ def decide(
 
 
 def _challenges_last(claims: Iterable[Claim]) -> Iterator[Claim]:
-    """Only the first claim of each use counts, and a challenge must not stand in for a full one."""
+    """A challenge must not push a namespace's hosts over its limits."""
     challenges: dict[HostUse, Claim] = {}
     for claim in claims:
-        if claim.is_challenge:
+        if claim.use.is_challenge:
             challenges.setdefault(claim.use, claim)
         else:
             yield claim
@@ -255,19 +255,14 @@ class _Address:
 
     def allows(self, claim: Claim) -> bool:
         host = claim.use.host
-        return host in self.owners and self._may_use(claim, host)
+        return host in self.owners and (self._is_available(host, claim) or self._is_delegator(claim, host))
 
     def allows_challenge(self, claim: Claim) -> bool:
-        names = (claim.use.host, *hosts.covering_wildcards(claim.use.host))
-        owned = next((name for name in names if name in self.owners), None)
-        return owned is None or self._may_use(claim, owned)
-
-    def _may_use(self, claim: Claim, host: str) -> bool:
-        """A Gateway's namespace may use the hosts that their owners serve on its Gateways.
-
-        It holds their certificates, so its routes must be able to answer their challenges.
-        """
+        """A Gateway's namespace holds its tenants' certificates, so it may answer their hosts' challenges."""
         use = claim.use
+        names = (use.host, *hosts.covering_wildcards(use.host))
+        if (host := next((name for name in names if name in self.owners), None)) is None:
+            return True
         is_own_gateway = use.parent is not None and use.parent.key.namespace == use.namespace
         return self._is_available(host, claim) or (is_own_gateway and self._is_entrusted(host, use.namespace))
 

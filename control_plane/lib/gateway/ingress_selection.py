@@ -5,7 +5,7 @@ from collections.abc import Collection, Container, Iterable, Iterator, Mapping, 
 import msgspec
 
 from control_plane.api.meta import Object, ObjectKey, annotations_of, key_of, namespace_of
-from control_plane.lib.gateway import budget, ingress_budget, ingress_classes, limits
+from control_plane.lib.gateway import acme_challenges, budget, ingress_budget, ingress_classes, limits
 from control_plane.lib.gateway.endpoint_selection import SlicesOf
 from control_plane.lib.gateway.host_ownership import HostUse, refusal_message
 from control_plane.lib.gateway.model import ANY, Fault
@@ -47,6 +47,11 @@ def ingress_class_name(ingress: Object) -> str:
 def rule_hosts(ingress: Object) -> list[str]:
     rules = (ingress.get("spec") or {}).get("rules") or ()
     return list(dict.fromkeys(str(rule.get("host") or ANY) for rule in rules))
+
+
+def host_use(ingress: Object, rule: Object) -> HostUse:
+    is_challenge = acme_challenges.is_challenge_rule(ingress, rule)
+    return HostUse(namespace_of(ingress), str(rule.get("host")), is_challenge=is_challenge)
 
 
 def host_paths(ingress: Object) -> Iterator[tuple[str, Object]]:
@@ -137,13 +142,12 @@ def drop_refused_rules(cluster: Cluster) -> tuple[Cluster, list[Fault]]:
     remaining, faults = [], []
     for ingress in managed_ingresses(cluster.ingresses, cluster.classes):
         rules = (ingress.get("spec") or {}).get("rules") or ()
-        hosts = {str(rule.get("host")) for rule in rules}
-        refused = {host for host in hosts if HostUse(namespace_of(ingress), host) in cluster.refused_hosts}
+        refused = {use for rule in rules if (use := host_use(ingress, rule)) in cluster.refused_hosts}
         if not refused:
             remaining.append(ingress)
             continue
-        faults.append(Fault(ingress, "HostConflict", refusal_message(refused)))
+        faults.append(Fault(ingress, "HostConflict", refusal_message({use.host for use in refused})))
         # Without any rule, its default backend would serve all unknown hosts.
-        if own_rules := [rule for rule in rules if rule.get("host") not in refused]:
+        if own_rules := [rule for rule in rules if host_use(ingress, rule) not in refused]:
             remaining.append({**ingress, "spec": {**ingress["spec"], "rules": own_rules}})
     return msgspec.structs.replace(cluster, ingresses=tuple(remaining)), faults

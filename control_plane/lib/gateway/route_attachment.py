@@ -8,7 +8,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 import msgspec
 
 from control_plane.api.meta import Object, ObjectKey, namespace_of
-from control_plane.lib.gateway import hosts
+from control_plane.lib.gateway import acme_challenges, hosts
 from control_plane.lib.gateway.conditions_and_precedence import ConditionState
 from control_plane.lib.gateway.host_ownership import HostUse, refusal_message
 from control_plane.lib.gateway.kinds import GROUP
@@ -47,9 +47,7 @@ def resolve_parent_refs(
     for reference, owner in _parent_refs(route):
         if owner in listeners:
             parent = _resolve_parent_ref(route, reference, listeners[owner], is_allowed)
-            result.append(
-                _without_refused_hosts(parent, namespace, refused_hosts) if refused_hosts else parent
-            )
+            result.append(_without_refused_hosts(parent, route, refused_hosts) if refused_hosts else parent)
     return result
 
 
@@ -69,11 +67,13 @@ def _parent_refs(route: Object) -> Iterator[tuple[Object, Owner]]:
             yield reference, Owner(reference.get("kind", "Gateway"), key)
 
 
-def _without_refused_hosts(parent: Parent, namespace: str, refused_hosts: Collection[HostUse]) -> Parent:
+def _without_refused_hosts(parent: Parent, route: Object, refused_hosts: Collection[HostUse]) -> Parent:
     """A listener's own hostname is for all routes that the listener allows."""
+    namespace, is_challenge = namespace_of(route), acme_challenges.is_challenge_route(route)
     attachments, refused = [], set[str]()
     for listener, names in parent.listeners:
-        lost = {name for name in names if HostUse(namespace, name, listener.owner) in refused_hosts}
+        uses = (HostUse(namespace, name, listener.owner, is_challenge=is_challenge) for name in names)
+        lost = {use.host for use in uses if use in refused_hosts}
         lost.discard(listener.host)
         refused |= lost
         if remaining := tuple(name for name in names if name not in lost):

@@ -105,3 +105,31 @@ def test_path_in_the_applications_ingress_keeps_only_its_source_ranges(proxy):
     assert [proxy.pod(path, HOST) for path in (PATH, "/")] == [SOLVER, "301"]
     serve(whitelist_source_range="192.0.2.0/24")
     assert proxy.pod(PATH, HOST) == "403"
+
+
+def test_gateways_namespace_gets_only_the_challenge_of_a_tenants_host(proxy):
+    other = route("other", rule("b", path="/login"), hosts=(HOST,), parents=PARENTS, namespace="edge", age=-1)
+    proxy.serve_ingresses_and_gateways(GATEWAY, application_route(HOST), other, solver_route("edge"))
+    assert [proxy.pod(path, HOST) for path in (PATH, "/login")] == [SOLVER, "a"]
+
+
+def test_challenge_does_not_turn_a_default_backend_into_a_catch_all(proxy):
+    """The policy in examples/ingress-hosts.yaml admits this Ingress, because its rule has a host."""
+    item = solver_ingress()
+    item["spec"]["defaultBackend"] = {"service": {"name": "a", "port": {"number": 80}}}
+    plan = proxy.serve_ingresses_and_gateways(item)
+    assert [proxy.pod(path, HOST) for path in (PATH, "/")] == [SOLVER, "a"]
+    assert proxy.pod("/", "unknown.example") == "404"
+    assert plan.host_users[""] == {HOST: ("shop",)}
+
+
+def test_challenge_does_not_claim_the_www_counterpart_of_its_host(proxy):
+    plan = proxy.serve_ingresses_and_gateways(ingress(HOST, {PATH: SOLVER}, from_to_www_redirect="true"))
+    assert plan.host_users == {}
+
+
+def test_older_of_two_equal_challenges_is_served(proxy):
+    proxy.pods[f"{SOLVER}2"] = Pod("newer")
+    newer = ingress(HOST, {PATH: f"{SOLVER}2"}, namespace="blog", age=1)
+    proxy.serve_ingresses_and_gateways(newer, solver_ingress())
+    assert proxy.pod(PATH, HOST) == SOLVER
