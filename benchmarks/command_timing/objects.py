@@ -37,7 +37,7 @@ class Size(NamedTuple):
 
     @property
     def workers(self) -> tuple[str, ...]:
-        return tuple(f"w{number}" for number in range(1, max(3, round(_MACHINES * self.scale))))
+        return tuple(f"w{number}" for number in range(1, max(4, round(_MACHINES * self.scale))))
 
     @property
     def addons(self) -> int:

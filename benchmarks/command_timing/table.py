@@ -71,12 +71,12 @@ ROWS = {
     "volumes-resume": Row("volumes resume"),
     "volumes-take-over": Row("volumes take-over", "--yes"),
     "volumes-forget": Row("volumes forget", "shop/rows --yes", ("volumes-backup",)),
+    "restore": Row("restore", f"{_BACKUP} --yes", ("backup",)),
     "reboot": Row("reboot", "w1 --yes"),
     "rotate-encryption": Row("rotate", "encryption --yes"),
     "up-kubelet-flag": Row("up", "--yes", preparation=_change_kubelet_flag),
     "remove": Row("remove", "w1 --yes", preparation=_leave_out_w1),
-    "restore": Row("restore", f"{_BACKUP} --yes", ("backup",)),
-    "down": Row("down", "--yes --allow-data-loss"),
+    "down": Row("down", "--yes"),
 }
 
 _NO_CLUSTER = "it reads no cluster"
