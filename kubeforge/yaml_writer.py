@@ -4,10 +4,10 @@ from typing import Any
 
 import yaml
 
-from control_plane.api import yamlscalar
+from control_plane.api import yaml_merges, yamlscalar
 
 
-class _Dumper(yaml.SafeDumper):
+class _Dumper(yaml_merges.SafeDumper):  # type: ignore[misc]  # not built in everywhere
     """Also quotes strings such as 089, 1e3 and y."""
 
     def resolve(self, kind: Any, value: Any, implicit: Any) -> Any:
