@@ -62,7 +62,17 @@ class ClusterState:
 
     @classmethod
     def for_inventory(cls, inventory: Path, cluster_name: str) -> ClusterState:
-        return cls(inventory.resolve().parent / ".kubeforge" / cluster_name)
+        """Raises: errors.StateError."""
+        directory = inventory.resolve().parent
+        try:
+            str(directory).encode()
+        except UnicodeEncodeError:
+            raise errors.StateError(
+                f"the inventory's directory {bytes(directory).decode(errors='backslashreplace')} "
+                "has a name that is not UTF-8, which Ansible cannot use",
+                hint="rename the directory",
+            ) from None
+        return cls(directory / ".kubeforge" / cluster_name)
 
     @property
     def identity_file(self) -> Path:
