@@ -41,9 +41,8 @@ _COMPONENTS: Final = "#/components/schemas/"
 _VERSION_PATH: Final = "version"
 _VERSION_INFO: Final = "io.k8s.apimachinery.pkg.version.Info"
 _DEFINITIONS: Final = "#/definitions/"
-_NAME_AFTER: Final = {
-    prefix: re.compile(prefix.encode() + rb'([\w.-]{1,1024}+)"') for prefix in (_COMPONENTS, _DEFINITIONS)
-}
+_COMPONENT_NAME: Final = re.compile(rb'#/components/schemas/([\w.-]{1,1024}+)"')
+_DEFINITION_NAME: Final = re.compile(rb'#/definitions/([\w.-]{1,1024}+)"')
 # Types that are always included, even if no path references them.
 _ALWAYS_INCLUDED_DEFINITIONS: Final = (
     schema.STATUS,
@@ -144,7 +143,7 @@ class Documents:
         for group, version in group_versions:
             paths |= self._v2_paths(group, version)
         names = _reachable_definitions(
-            [*_referenced_names(paths, _DEFINITIONS), *_ALWAYS_INCLUDED_DEFINITIONS]
+            [*_referenced_names(paths, _DEFINITION_NAME), *_ALWAYS_INCLUDED_DEFINITIONS]
         )
         definitions = {name: _v2_builtin_schema(name) for name in names}
         return {"paths": dict(sorted(paths.items())), "definitions": definitions}
@@ -194,7 +193,7 @@ class Documents:
                 custom_definitions[name] = msgspec.Raw(codec.encode(definition_schema))
         names = _reachable_definitions(
             [
-                *_referenced_names([paths, custom_definitions], _COMPONENTS),
+                *_referenced_names([paths, custom_definitions], _COMPONENT_NAME),
                 *kinds,
                 *_ALWAYS_INCLUDED_DEFINITIONS,
             ]
@@ -266,8 +265,8 @@ def _source_digest() -> bytes:
     return hashlib.sha512(KUBERNETES_VERSION.encode() + sources).digest()
 
 
-def _referenced_names(content: Any, prefix: str) -> Iterable[str]:
-    return [name.decode() for name in set(_NAME_AFTER[prefix].findall(codec.encode(content)))]
+def _referenced_names(content: Any, reference: re.Pattern[bytes]) -> Iterable[str]:
+    return [name.decode() for name in set(reference.findall(codec.encode(content)))]
 
 
 def _reachable_definitions(names: Iterable[str]) -> list[str]:

@@ -37,5 +37,5 @@ def test_state_parent_directory_is_removed_only_with_last_cluster(tmp_path: Path
 
 
 def test_directory_whose_name_is_not_utf_8_is_refused(tmp_path: Path) -> None:
-    with pytest.raises(errors.StateError, match=r"caf\\xe9.* is not UTF-8"):
-        state.ClusterState.for_inventory(tmp_path / "caf\udce9/inventory.yml", "a")
+    with pytest.raises(errors.StateError, match=r"ol\\xe9.* is not UTF-8"):
+        state.ClusterState.for_inventory(tmp_path / "ol\udce9/inventory.yml", "a")
