@@ -17,6 +17,7 @@ from kubeforge.config import families
 from kubeforge.dev import launch
 from kubeforge.migrations import interface, kinds, service_moves
 from kubeforge.objects import applying, manifests, pruning
+from kubeforge.objects.labeled import LabeledObjects
 from kubeforge.objects.service_ips import detour
 from kubeforge.state import local as states
 from kubeforge.workloads import controllers, eviction, recovery
@@ -348,7 +349,8 @@ def test_removed_range_that_is_still_in_use_is_pruned_once(site: Site) -> None:
     site.kubectl.apply(service("inside", clusterIP="172.30.0.5"))
 
     def unwanted():
-        return list(map(meta.name_of, site.call(lambda api: pruning.unwanted_objects(api, ()))))
+        found = site.call(lambda api: pruning.unwanted_objects(LabeledObjects(api), ()))
+        return list(map(meta.name_of, found))
 
     assert "extra" in unwanted()
     site.kubectl("delete", "servicecidr/extra", "--wait=false")
