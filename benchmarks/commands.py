@@ -6,7 +6,7 @@
 
 At scale 1 the cluster has 10,000 pods, 500 PVCs, 200 CRDs, 50 MB of Secrets, 30 add-ons and 50 machines. The
 API server, the controllers and Helm are real, and the machines are those of tests/interruptions. It needs
-root, and runs in a network namespace of its own. benchmarks/README.md explains the figures.
+root, and runs in a private network namespace. benchmarks/README.md explains the figures.
 """
 
 import argparse
